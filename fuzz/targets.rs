@@ -172,5 +172,5 @@ pub(crate) fn erlang(data: &[u8]) {
 /// Files with documents for search: CSV in several dialects, JSON, XML and javabin.
 pub(crate) fn documents(data: &[u8]) {
     let Some((kind, bytes)) = data.split_first() else { return };
-    fuzzing::read_documents(*kind, bytes);
+    ringwork::internal::read_documents(*kind, bytes);
 }

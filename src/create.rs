@@ -28,6 +28,8 @@ fn no_message_is_lost_while_nodes_fail() {
 const ENTITY: &str = include_str!("../examples/bank.rs");
 const ENTITY_EXAMPLE: &str = "accounts";
 const ENTITY_TESTS: &str = include_str!("../tests/examples/bank_tests.rs");
+/// The end of each project's Cargo.toml.
+const PROFILES: &str = include_str!("create/profiles.toml");
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
     actix alloc core ringwork serde std test \
@@ -35,11 +37,11 @@ const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak searc
 
 const NEW_HELP: &str = "\
 Example:
-  ringwork new shop --ringwork ~/src/ringwork
-  cd shop
-  cargo test                # the rules of a module, and clients while simulated nodes fail
+  ringwork new accounts --entity
+  cd accounts
+  cargo test                # its methods, and clients while simulated nodes fail
   ./three-nodes.sh          # a cluster on this machine
-  curl -X PUT http://127.0.0.1:8110/shop/ann/milk -d 'two bottles'";
+  curl --json '{\"cents\": 500}' http://127.0.0.1:8110/accounts/ann/deposit";
 
 /// Arguments of `ringwork new`.
 #[derive(Debug, clap::Args)]
@@ -51,12 +53,12 @@ pub struct NewArguments {
     /// Write the module as an actix actor, instead of as items.
     #[arg(long)]
     actor: bool,
-    /// Write an entity: one actor for each key, whose calls are linearizable.
+    /// Write an entity: a struct with methods for each key, whose calls are linearizable.
     #[arg(long, conflicts_with = "actor")]
     entity: bool,
-    /// A checkout of ringwork.
-    #[arg(long, value_name = "DIR", default_value = "../ringwork")]
-    ringwork: PathBuf,
+    /// A checkout of ringwork. By default ../ringwork, or else the one from which this program was built.
+    #[arg(long, value_name = "DIR")]
+    ringwork: Option<PathBuf>,
 }
 
 fn checked_name(name: &str) -> Result<String, String> {
@@ -68,20 +70,31 @@ fn checked_name(name: &str) -> Result<String, String> {
     }
 }
 
+/// The checkout on which the project depends.
+fn checkout(named: Option<&Path>, built_from: &Path) -> Result<PathBuf, CliError> {
+    let found =
+        |path: &Path| path.canonicalize().ok().filter(|path| path.join("actors/sim/Cargo.toml").exists());
+
+    let (path, why) = match named {
+        Some(path) => (found(path), format!("{} is not a checkout of ringwork", path.display())),
+        None => (
+            found(Path::new("../ringwork")).or_else(|| found(built_from)),
+            format!(
+                "this program was built from {}, and there is no checkout of ringwork",
+                built_from.display()
+            ),
+        ),
+    };
+    path.ok_or_else(|| CliError::Usage(format!("{why}: name one with --ringwork DIR")))
+}
+
 /// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
     let NewArguments { name, actor, entity, ringwork } = arguments;
     if entity && name == "entities" {
         return Err(CliError::Usage("this name is taken; choose another one".to_owned()));
     }
-    let ringwork = match ringwork.canonicalize() {
-        Ok(path) if path.join("actors/sim/Cargo.toml").exists() => path,
-        _ => {
-            let why =
-                format!("{} is not a checkout of ringwork: name one with --ringwork DIR", ringwork.display());
-            return Err(CliError::Usage(why));
-        }
-    };
+    let ringwork = checkout(ringwork.as_deref(), Path::new(env!("CARGO_MANIFEST_DIR")))?;
 
     // The project begins with the versions that ringwork was tested with. Cargo drops those that it does not need.
     let lock_file = ringwork.join("Cargo.lock");
@@ -106,7 +119,7 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         (directory.join("Cargo.lock"), versions),
         (directory.join("src/main.rs"), code),
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
-        (script.clone(), format!("#!/bin/sh\n# Three nodes on this machine; Ctrl-C stops them.\n{SCRIPT}")),
+        (script.clone(), script_text(entity)),
     ];
     for (file, text) in files.into_iter().chain(tests.map(|(file, text)| (directory.join(file), text))) {
         fs::write(file, text).map_err(failed)?;
@@ -119,7 +132,19 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     write_line(output, &format!("Created {name}. Next:\n  cd {name}\n  cargo test\n  ./three-nodes.sh"))
 }
 
-const SCRIPT: &str = "cd \"$(dirname \"$0\")\" && exec cargo run -- dev \"$@\"\n";
+fn script_text(is_entity: bool) -> String {
+    let (reason, features) = match is_entity {
+        true => (
+            "# With the feature that `cargo test` has, both use the same build.\n",
+            " --features ringwork/simulation",
+        ),
+        false => ("", ""),
+    };
+    format!(
+        "#!/bin/sh\n# Three nodes on this machine; Ctrl-C stops them.\n{reason}\
+         cd \"$(dirname \"$0\")\" && exec cargo run{features} -- dev \"$@\"\n"
+    )
+}
 
 fn module(name: &str) -> String {
     renamed((MODULE, EXAMPLE), name, "items")
@@ -185,10 +210,7 @@ edition = "2024"
 
 {dependencies}
 
-# Dependencies compile faster without debug information.
-[profile.dev.package."*"]
-debug = false
-"#
+{PROFILES}"#
     )
 }
 
@@ -207,6 +229,19 @@ mod tests {
         assert!(code.contains("entity(\"shop\")") && code.ends_with("#[cfg(test)]\nmod tests;\n"));
         assert!(entity_manifest("shop", Path::new("/a")).parse::<toml::Table>().is_ok());
         assert!(manifest("shop", Path::new("/a \"b")).parse::<toml::Table>().is_ok());
+    }
+
+    #[test]
+    fn the_checkout_is_found_or_asked_for() {
+        let own = Path::new(env!("CARGO_MANIFEST_DIR"));
+        assert!(checkout(None, own).unwrap().join("Cargo.lock").exists());
+
+        // A wrong name is not replaced by a guess.
+        let refusal = checkout(Some(&own.join("src")), own).unwrap_err().to_string();
+        assert!(
+            refusal.ends_with("src is not a checkout of ringwork: name one with --ringwork DIR"),
+            "{refusal}"
+        );
     }
 
     #[test]

@@ -28,9 +28,3 @@ pub fn read_protobuf(code: u8, message: &[u8]) {
 pub fn read_erlang(bytes: &[u8]) {
     ringwork_kv_service::read_erlang(bytes);
 }
-
-/// Reads documents as a node does, and as `ringwork search add` does. `kind` chooses their format.
-pub fn read_documents(kind: u8, bytes: &[u8]) {
-    ringwork_search_service::read_update(kind, bytes);
-    ringwork_search_service::read_file(bytes);
-}

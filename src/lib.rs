@@ -1,48 +1,55 @@
-//! ringwork: a masterless, actor-based node runtime. You give it a vnode module (a small state machine over
-//! keyed items that merge), and it gives you partitioning, replication, quorums, durability and operations.
+//! ringwork is a masterless runtime for services that keep their state on several machines. You write a module, and it
+//! adds partitions, replicas, storage, repair and the commands for operators.
 //!
-//! This crate is a node with chat, kv and search. The crate `ringwork-node` has the same paths without these three, and
-//! compiles much faster.
+//! Start with an **entity**: a struct with methods that is the only writer of its key. Its calls are linearizable.
+//! `ringwork new accounts --entity` creates a project with this one, and its tests:
+//!
+//! ```
+//! # #[cfg(feature = "entities")]
+//! # mod example {
+//! use ringwork::entities::*;
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Account {
+//!     cents: u64,
+//! }
+//!
+//! #[ringwork::entity("accounts")]
+//! impl Account {
+//!     #[route]
+//!     fn withdraw(&mut self, cents: u64) -> Result<u64, String> {
+//!         self.cents = self.cents.checked_sub(cents).ok_or("too little money")?;
+//!         Ok(self.cents)
+//!     }
+//! }
+//!
+//! fn main() -> std::process::ExitCode {
+//!     ringwork::program::run(Modules::default().entity::<Account>())
+//! }
+//! # }
+//! ```
+//!
+//! A **merging module** stays writable while nodes fail or the network splits, and its copies are merged later. This
+//! crate includes three: chat, kv and search. The crates `ringwork-entity` and `ringwork-node` have the same paths
+//! without these, and compile much faster.
 //!
 //! | to | see |
 //! |---|---|
-//! | write an entity | the feature `entities`, or the crate `ringwork-entity` |
-//! | write a module | [`prelude`] |
+//! | write an entity | `entities`, with the feature of that name or in the crate `ringwork-entity` |
+//! | write a merging module | [`prelude`] |
 //! | add it to a node, and call it from routes | [`modules`], [`program::run`] |
 //! | test it | [`testing`], and the crate `ringwork-sim` |
 //! | run a node inside another program | [`server`] and [`settings`], or [`node`] without HTTP |
 //!
-//! The inner parts are hidden here. What a release has made public keeps compiling all the same.
-//!
-//! A node inside another program, with its data in memory:
-//!
-//! ```
-//! use ringwork::chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
-//! use ringwork::core::clock::hybrid::HybridTime;
-//! use ringwork::core::routing::quorum::Verdict;
-//! use ringwork::node::{Node, Placement};
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! actix_rt::System::new().block_on(async {
-//!     let options = ringwork::server::trial_options(Placement::Here);
-//!     let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await?;
-//!     let chat = node.service::<Chat>().ok_or("chat is not hosted")?;
-//!
-//!     let id = MessageId::from_stamp(node.core().stamp_above(HybridTime::default()));
-//!     let content = Content { text: "hello".into(), from: None };
-//!     let written = chat.key(b"ann").merge(ChatItem::Message { user: "ann".into(), id, content }).await?;
-//!     assert_eq!(written.verdict, Verdict::Done);
-//!     node.stop(std::time::Duration::from_secs(5)).await?;
-//!     Ok(())
-//! })
-//! # }
-//! ```
+//! What a release has made public keeps compiling, also where it is hidden here. [`internal`] is the exception.
 
 mod compat;
 #[doc(hidden)]
 pub mod create;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod internal;
 pub mod program;
 #[doc(hidden)]
 pub mod reference;

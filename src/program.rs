@@ -9,12 +9,13 @@ use ringwork_node::program;
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 
-const ABOUT: &str = "A masterless, actor-based node: replicated, repairing, rebalancing state, \
-    and a chat service on top of it";
+const ABOUT: &str = "A masterless runtime for replicated services: entities and modules of your own, \
+    with chat, kv and search included";
 const FIRST_STEPS: &str = "\
 Begin with: ringwork start
 Then, in another terminal: ringwork chat send ann hello
 
+A service of your own: ringwork new accounts --entity
 A cluster of three on this machine: ringwork dev
 Machines of your own: ringwork cluster --help";
 
@@ -38,7 +39,7 @@ fn built_in() -> Modules {
     let create = async |arguments| create::run(arguments, &mut stdout());
     let bench = async |arguments| bench::run(arguments, monotonic(), &mut stdout(), &mut stderr()).await;
     services::all()
-        .named_command("new", "Creates a project with a module of your own", create)
+        .named_command("new", "Creates a project with an entity or another module of your own", create)
         .named_command("reference", "Prints a generated page of the manual", print_page)
         .named_command("completions", "Prints the completions for a shell", print_completions)
         .named_command("man", "Writes a man page for each command", write_man_pages)

@@ -142,7 +142,7 @@ fn date(wall_ms: u64) -> String {
     format!("{year}-{month:02}-{day:02}")
 }
 
-fn machine() -> String {
+pub fn machine() -> String {
     let field = |file: &str, name: &str| {
         let text = std::fs::read_to_string(file).unwrap_or_default();
         let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();

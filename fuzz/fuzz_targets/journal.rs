@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| ringwork_runtime::storage::engine::fuzz_journal(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| ringwork_store::engine::fuzz_journal(data));

@@ -9,8 +9,8 @@ use ringwork::core::mutant::{Mutant as DiskMutant, plant as plant_in_disks};
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
 use ringwork::simulation::run_script;
-use ringwork_sim::disk::JournalDamage;
 use ringwork_sim::host::Pace;
+use ringwork_sim::internal::JournalDamage;
 use ringwork_sim::network::LinkQuality;
 use ringwork_sim::service::Later;
 use std::sync::atomic::Ordering::Relaxed;
@@ -460,8 +460,10 @@ fn idle_groups_are_silent() {
     passes(3, async |cluster| {
         let sent = || {
             let metrics = |node| {
-                let groups = cluster.world().machine(node).core().unwrap().groups().unwrap();
-                ringwork::runtime::platform::metrics::Metrics::text_of(|metrics| groups.add_metrics(metrics))
+                let hooks = cluster.world().machine(node).core().unwrap().entity_hooks().unwrap();
+                ringwork::runtime::platform::metrics::Metrics::text_of(|metrics| {
+                    hooks.health.add_metrics(metrics)
+                })
             };
             [1, 2, 3].map(metrics)
         };

@@ -18,4 +18,3 @@ mod modules;
 mod operating;
 mod replication;
 mod solr;
-mod tutorial;

@@ -5,8 +5,8 @@
 //! Everything runs on the calling thread, except for a timer thread (`timetable`).
 
 use awc::http::Method;
-use ringwork_node::command::access;
-use ringwork_node::command::client::{
+use ringwork_server::command::access;
+use ringwork_server::command::client::{
     CliError, DEFAULT_NODE_URL, NODE_VARIABLE, NodeClient, NodeUrl, json_line, write_line,
 };
 use rustls::pki_types::ServerName;

@@ -8,7 +8,7 @@ use super::request::{Mixture, RequestMaker, Sizes, Texts};
 use super::tally::Tally;
 use super::tenths::Tenths;
 use super::timetable::{Lane, Pacer, Timetable};
-use ringwork_node::command::client::CliError;
+use ringwork_server::command::client::CliError;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::cell::{Cell, RefCell};

@@ -1,7 +1,7 @@
 //! Reads the CPU time of local processes from `/proc`, or reports why it is unavailable. Each node reports its own
 //! process id.
 
-use ringwork_node::command::client::{NodeClient, NodeUrl};
+use ringwork_server::command::client::{NodeClient, NodeUrl};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

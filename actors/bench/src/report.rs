@@ -5,7 +5,7 @@ use super::load::Phase;
 use super::tally::Tally;
 use super::tenths::{OfTenths, Tenths};
 use hdrhistogram::Histogram;
-use ringwork_node::command::client::{CliError, write_line};
+use ringwork_server::command::client::{CliError, write_line};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write;

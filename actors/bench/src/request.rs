@@ -1,7 +1,7 @@
 //! Builds the bytes of each request, choosing its user or key, its content, and whether it reads or writes. Content is
 //! random, so that every message is unique and compresses poorly.
 
-use ringwork_node::command::access::authorization;
+use ringwork_server::command::access::authorization;
 use std::cell::Cell;
 use std::rc::Rc;
 

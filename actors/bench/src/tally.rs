@@ -4,7 +4,7 @@
 use super::request::Operation;
 use super::tenths::Tenths;
 use hdrhistogram::Histogram;
-use ringwork_node::command::client::{CliError, explanation};
+use ringwork_server::command::client::{CliError, explanation};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -3,10 +3,10 @@
 
 use awc::http::Method;
 use ringwork_chat::limits::TEXT_BYTES_MAX;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
 };
-use ringwork_node::command::source::{self, STANDARD_INPUT};
+use ringwork_server::command::source::{self, STANDARD_INPUT};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::io::Write;
@@ -316,7 +316,7 @@ async fn send(arguments: SendArguments, output: &mut dyn Write) -> Result<(), Cl
 fn client_for(
     node: &NodeArguments,
     quorum: &QuorumArguments,
-) -> Result<ringwork_node::command::client::NodeClient, CliError> {
+) -> Result<ringwork_server::command::client::NodeClient, CliError> {
     let client = node.client()?;
     Ok(match quorum.timeout {
         Some(timeout) => client.with_answer_timeout(timeout.saturating_add(GRACE)),

@@ -4,7 +4,7 @@ use super::messages::batch::{Batch, BatchOutcomes};
 use super::messages::{SendBody, Sent};
 use super::users::ShownUsers;
 use ringwork_chat::limits::{KEY_BYTES_MAX, USER_BYTES_MAX};
-use ringwork_node::front::openapi::{Described, Operation, number, text};
+use ringwork_http::front::openapi::{Described, Operation, number, text};
 use schemars::JsonSchema;
 use serde_json::json;
 
@@ -54,7 +54,7 @@ fn with_quorums(operation: Operation<'_>) -> Operation<'_> {
     .query("timeout", number(1, 600_000), "In milliseconds")
 }
 
-ringwork_node::declare!(Described(|api| {
+ringwork_server::declare!(Described(|api| {
     let id = || json!({ "type": "string", "minLength": 1 });
     with_quorums(api.route("POST /chat/users/{user}/messages", "Sends a message"))
         .header("Idempotency-Key", text(1, KEY_BYTES_MAX + 2), "The same key is the same message")

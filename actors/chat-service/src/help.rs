@@ -1,7 +1,7 @@
 //! What the module adds to the dashboard, and to the help of the node's commands.
 
-use ringwork_node::declare;
-use ringwork_node::modules::{CommandHelp, DashboardView};
+use ringwork_server::declare;
+use ringwork_server::modules::{CommandHelp, DashboardView};
 
 const ONLY: &str = "chat: --only user:NAME selects the messages of one user.";
 

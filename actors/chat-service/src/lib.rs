@@ -14,10 +14,10 @@ pub use ringwork_node::compat::ChatState;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
-use ringwork_node::command::client::CliError;
-use ringwork_node::declare;
-use ringwork_node::front::{Problem, event_stream, input, only_get, only_post};
-use ringwork_node::modules::{Examples, Metric, Module, Modules, Needed, Permissions, Route};
+use ringwork_http::front::{Problem, event_stream, input, only_get, only_post};
+use ringwork_server::command::client::CliError;
+use ringwork_server::declare;
+use ringwork_server::modules::{Examples, Metric, Module, Modules, Needed, Permissions, Route};
 use settings::ChatSettings;
 use std::io::{stderr, stdout};
 
@@ -75,7 +75,7 @@ pub fn configured(settings: &ChatSettings) -> Module {
 
 fn user_of_path(path: &str) -> Option<Vec<u8>> {
     let user = path.strip_prefix("/chat/users/")?.strip_suffix("/messages")?;
-    Some(ringwork_node::percent::decode(user, false))
+    Some(ringwork_http::percent::decode(user, false))
 }
 
 fn permission(route: &Route) -> Option<Needed> {

@@ -16,15 +16,15 @@ use ringwork_chat::{
     Chat, ChatCommand, ChatItem, ChatReply, Content, Cursor, IdempotencyKey, MessageId, PageQuery, PageReply,
     Position, SharedItem, validate_from, validate_text, validate_user,
 };
+use ringwork_cluster::request::{ReadResult, Service, WriteResult};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
-use ringwork_node::front::AppState;
-use ringwork_node::front::input::{self, Query};
-use ringwork_node::front::problem::Problem;
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{ReadResult, Service, WriteResult};
+use ringwork_http::front::AppState;
+use ringwork_http::front::input::{self, Query};
+use ringwork_http::front::problem::Problem;
+use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -214,7 +214,7 @@ fn stored(id: MessageId, written: WriteResult<ChatReply>) -> Result<Stored, Prob
 fn answer_send(state: &AppState, user: &str, Stored { id, written }: Stored) -> HttpResponse {
     let mut location = Vec::with_capacity(WRITTEN_BYTES + user.len());
     location.extend_from_slice(b"/chat/users/");
-    location.extend_from_slice(ringwork_node::percent::encode(user.as_bytes()).as_bytes());
+    location.extend_from_slice(ringwork_http::percent::encode(user.as_bytes()).as_bytes());
     location.extend_from_slice(b"/messages?");
     // A page after the preceding id starts with this message. The smallest id has no predecessor.
     if let Some(below) = id.previous() {
@@ -503,7 +503,7 @@ pub(super) fn stream_start(request: &HttpRequest) -> Result<Option<MessageId>, P
 pub(super) fn watch_user(
     state: &AppState,
     user: &str,
-) -> Option<ringwork_runtime::partition::watch::Watch<Chat>> {
+) -> Option<ringwork_cluster::partition::watch::Watch<Chat>> {
     chat(state).ok()?.watch(user.as_bytes())
 }
 

@@ -7,11 +7,11 @@ use ringwork_chat::recovery::Logs;
 use ringwork_chat::{ChatItem, IdempotencyKey, MessageId, user_prefix, validate_user};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::recovery;
-use ringwork_node::command::client::percent_encode;
-use ringwork_node::declare;
-use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
-use ringwork_node::operate::replication::Linkable;
-use ringwork_runtime::replication::Limit;
+use ringwork_replication::Limit;
+use ringwork_server::command::client::percent_encode;
+use ringwork_server::declare;
+use ringwork_server::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_server::operate::replication::Linkable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

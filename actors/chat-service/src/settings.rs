@@ -1,7 +1,7 @@
 //! The settings of chat. The comments appear in `config/reference.toml`.
 
-use ringwork_node::settings::{Kind, RetentionAge, Rule, SettingsOfModule, Size, Span};
-use ringwork_node::{declare, section};
+use ringwork_server::settings::{Kind, RetentionAge, Rule, SettingsOfModule, Size, Span};
+use ringwork_server::{declare, section};
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;

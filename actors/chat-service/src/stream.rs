@@ -10,10 +10,10 @@ use futures_util::{StreamExt, stream};
 use order::{Now, Order};
 use ringwork_chat::limits::PAGE_MESSAGES_DEFAULT;
 use ringwork_chat::{Chat, MessageId, PageQuery, SharedItem};
+use ringwork_cluster::partition::watch::{Watch, WatchEvent};
 use ringwork_core::routing::quorum::QuorumOptions;
-use ringwork_node::front::AppState;
-use ringwork_node::front::event_stream::{Event, put_off_one_more, respond};
-use ringwork_runtime::partition::watch::{Watch, WatchEvent};
+use ringwork_http::front::AppState;
+use ringwork_http::front::event_stream::{Event, put_off_one_more, respond};
 use std::collections::VecDeque;
 use std::time::Duration;
 

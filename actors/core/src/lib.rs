@@ -7,17 +7,19 @@
 //!
 //! | folder | about |
 //! |---|---|
-//! | [`limits`], [`ids`], [`ring`], [`latency`], [`clock`] | values that everything uses |
+//! | [`ids`], [`ring`], `placement` | which node should hold which key; they are the crate `ringwork-ring` |
+//! | `limits`, `latency`, [`clock`] | values that everything uses |
 //! | [`wire`] | binary formats: codec, frames, handshake |
 //! | [`module`] | the interface for modules; [`prelude`] has all of it in one import |
-//! | [`placement`] | which node should hold which partition |
-//! | [`gossip`] | failure detection, and how the state spreads |
-//! | [`cluster`] | the state that all nodes share |
-//! | [`listing`] | listing the data of all vnodes |
+//! | `gossip` | failure detection, and how the state spreads |
+//! | `cluster` | the state that all nodes share |
+//! | `listing` | listing the data of all vnodes |
 //! | [`routing`] | preference lists, quorums, coordination |
-//! | [`repair`] | anti-entropy between replicas |
-//! | [`handoff`] | transfers of data between nodes |
+//! | `repair` | anti-entropy between replicas |
+//! | `handoff` | transfers of data between nodes |
 //! | `replication` | links to other clusters |
+//!
+//! Those without a link are hidden here, because modules do not need them.
 //!
 //! **Invariant:** core does not depend on actix, tokio, HTTP or any storage engine.
 
@@ -25,28 +27,40 @@
 extern crate self as ringwork_core;
 
 pub mod clock;
+#[doc(hidden)]
 pub mod cluster;
 mod compat;
+mod draw;
+#[doc(hidden)]
 pub mod gossip;
+#[doc(hidden)]
 pub mod handoff;
-pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 #[doc(hidden)]
 pub mod knobs;
+#[doc(hidden)]
 pub mod latency;
+#[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
 pub mod listing;
 #[cfg(test)]
 mod model;
 pub mod module;
+#[doc(hidden)]
 pub mod mutant;
-pub mod placement;
 pub mod prelude;
+#[doc(hidden)]
 pub mod repair;
 #[doc(hidden)]
 pub mod replication;
-pub mod ring;
 pub mod routing;
 pub mod wire;
+
+#[doc(hidden)]
+pub use ringwork_ring::placement;
+pub use ringwork_ring::{ids, ring};
 
 #[doc(hidden)]
 #[allow(deprecated)]

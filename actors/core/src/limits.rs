@@ -1,6 +1,8 @@
 //! All limits that are not settings. Each has its unit in its name and the reason for its value. Settings are in the
 //! node's configuration; their defaults and ranges are here.
 
+pub use ringwork_ring::limits::{RING_SIZE_DEFAULT, RING_SIZE_MAX, RING_SIZE_MIN};
+
 /// Maximum size of a routing key. In kv it is the name of an object; a chat user has at most 128 bytes. Together with
 /// what a module adds, it is a key in a store.
 pub const ROUTING_KEY_BYTES_MAX: usize = 4080;
@@ -31,13 +33,6 @@ pub const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 pub const NODE_NAME_BYTES_MAX: usize = 255;
 /// Maximum size of a reason as text (a refusal, a goodbye): a few lines for a log.
 pub const REASON_BYTES_MAX: usize = 1024;
-/// The fewest partitions of a ring. With fewer, eight nodes could not each own one.
-pub const RING_SIZE_MIN: u32 = 8;
-/// The most partitions of a ring, because partition numbers have 16 bits.
-pub const RING_SIZE_MAX: u32 = 65_536;
-/// The default number of partitions of a new ring. Three, four, five and six nodes get equal shares, and with three
-/// nodes each has a replica of everything. Suitable for up to about ten nodes.
-pub const RING_SIZE_DEFAULT: u32 = 60;
 /// The maximum number of replicas of a key. It is more than Riak users needed, and small enough for fixed-size tables.
 pub const N_VAL_MAX: usize = 16;
 /// The default number of replicas of a key.

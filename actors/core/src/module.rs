@@ -10,13 +10,11 @@ pub mod item_module;
 pub mod keyspace;
 pub mod outbox;
 pub mod page;
-#[doc(hidden)]
-pub mod quarantine;
+pub(crate) mod quarantine;
 pub mod question;
 #[doc(hidden)]
 pub mod recovery;
-#[doc(hidden)]
-pub mod shares;
+pub(crate) mod shares;
 pub mod store;
 pub mod testing;
 pub mod vnode;

@@ -40,7 +40,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
     let conversions = conversions.iter().map(|(from, function)| {
         let converted =
-            quote_spanned!(function.span()=> __ringwork::decode(encoded).map(<#state>::#function));
+            quote_spanned!(function.span()=> __ringwork::internal::decode(encoded).map(<#state>::#function));
         quote!(if version <= #from { return ::core::option::Option::Some(#converted); })
     });
 
@@ -76,7 +76,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                 fn convert(
                     version: u32,
                     encoded: &[u8],
-                ) -> ::core::option::Option<::core::result::Result<#state, __ringwork::WireError>> {
+                ) -> ::core::option::Option<::core::result::Result<#state, __ringwork::internal::WireError>> {
                     #(#conversions)*
                     ::core::option::Option::None
                 }
@@ -84,7 +84,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
             #(#messages)*
 
-            impl __ringwork::Hosted for #state {
+            impl __ringwork::internal::Registered for #state {
                 const METHODS: &'static [__ringwork::Method] = &[#(#calls),*];
                 const ROUTES: &'static [__ringwork::MethodRoute] = &[#(#routes),*];
                 const HAS_EVENTS_ROUTE: bool = #has_events_route;

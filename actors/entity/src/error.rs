@@ -1,10 +1,10 @@
 //! Why a call has no reply.
 
-use ringwork_core::module::quarantine::QUARANTINED;
+use ringwork_core::internal::quarantine::QUARANTINED;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::WireError;
-use ringwork_node::modules::Problem;
+use ringwork_server::modules::Problem;
 use serde::{Deserialize, Serialize};
 
 /// Earlier releases cannot read a new variant, so the text tells.

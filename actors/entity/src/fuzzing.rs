@@ -3,10 +3,10 @@
 // A violation is a panic here.
 #![allow(clippy::unwrap_used)]
 
-use crate::disk::{Table, entry_key, logs_id, parse};
-use crate::protocol::Frame;
+use crate::call::protocol::Frame;
 use crate::raft::message::{Message, Record};
 use crate::raft::trial::Group;
+use crate::store::disk::{Table, entry_key, logs_id, parse};
 use bytes::Bytes;
 use ringwork_core::module::store::Store;
 use ringwork_core::module::store::memory::MemoryStore;
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use crate::raft::message::{Acknowledgement, Append, Body, Config, Entry, Position};
     use ringwork_core::ids::{Generation, NodeId};
-    use ringwork_core::module::testing::Draw;
+    use ringwork_core::internal::Draw;
     use ringwork_core::wire::stored;
 
     fn config() -> Config {

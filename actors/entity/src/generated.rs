@@ -3,21 +3,26 @@
 //! The compiler prefers a type's own method to that of a trait. So [`Type`] tells a `Result` from other types, also
 //! under an alias, and a type with a schema from one without.
 
-pub use crate::context::Context;
-pub use crate::entity::{Entity, Message, State, Target, Value};
-pub use crate::method::{Handle, Method};
-pub use crate::routes::{Hosted, MethodRoute, Routed, describe};
-pub use ringwork_core::module::entries::decode;
-pub use ringwork_core::wire::WireError;
-pub use ringwork_node::declare;
-pub use ringwork_node::front::openapi::Described;
-use ringwork_node::modules::DashboardView;
-pub use ringwork_node::modules::Permissions;
+pub use crate::call::context::Context;
+pub use crate::call::entity::{Entity, Message, State, Target, Value};
+pub use crate::call::method::{Handle, Method};
+pub use crate::service::routes::{MethodRoute, Registered as Hosted, Routed, describe};
+pub use ringwork_http::front::openapi::Described;
+pub use ringwork_server::declare;
+use ringwork_server::modules::DashboardView;
+pub use ringwork_server::modules::Permissions;
 use schemars::JsonSchema;
 pub use schemars::SchemaGenerator;
 use serde::Serialize;
 use std::marker::PhantomData;
 pub use {serde, serde_json};
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+pub mod internal {
+    pub use crate::service::routes::Registered;
+    pub use ringwork_core::module::entries::decode;
+    pub use ringwork_core::wire::WireError;
+}
 
 /// The dashboard has this view if the program has an entity.
 pub const VIEW: DashboardView =

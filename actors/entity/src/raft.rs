@@ -26,13 +26,13 @@ use message::{
 };
 use ringwork_core::ids::NodeId;
 use ringwork_core::wire::blob::Blob;
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::time::Moment;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What a replica knows about its node during a round.
 #[derive(Clone, Copy)]
-pub(crate) struct Situation<'a> {
+pub(crate) struct ReplicaInput<'a> {
     pub(crate) now: Moment,
     /// Added to time limits while the disk is slow.
     pub(crate) slack: Duration,
@@ -168,21 +168,21 @@ impl Replica {
         self.output.send_when_stored.push((node, Message { from: self.id(), to, body }));
     }
 
-    pub(crate) fn receive(&mut self, node: NodeId, message: Message, situation: Situation) {
+    pub(crate) fn receive(&mut self, node: NodeId, message: Message, input: ReplicaInput) {
         let Message { from, body, .. } = message;
         match body {
-            Body::Append(append) => self.follow(from, node, append, situation),
-            Body::Acknowledge(acknowledgement) => self.count(from, acknowledgement, situation),
+            Body::Append(append) => self.follow(from, node, append, input),
+            Body::Acknowledge(acknowledgement) => self.count(from, acknowledgement, input),
             Body::Ping => self.probe(from),
-            Body::AskPreVote { last } => self.consider(from, node, last, situation),
-            Body::PreVote => self.count_pre_vote(from, situation),
-            Body::AskVote { term, last } => self.vote(from, node, term, last, situation),
+            Body::AskPreVote { last } => self.consider(from, node, last, input),
+            Body::PreVote => self.count_pre_vote(from, input),
+            Body::AskVote { term, last } => self.vote(from, node, term, last, input),
             Body::Vote { term, is_granted: vote_granted } => {
                 let vote =
                     noraft::Message::RequestVoteReply { from: from.into(), term: term.into(), vote_granted };
-                self.step(&vote, situation);
+                self.step(&vote, input);
             }
-            Body::Campaign { term } if term == self.term() => self.campaign(situation),
+            Body::Campaign { term } if term == self.term() => self.campaign(input),
             Body::Campaign { .. } => {}
             Body::Invite => self.send(from, node, Body::Accept),
             Body::Accept => self.note_accepted(from, node),
@@ -192,21 +192,21 @@ impl Replica {
     }
 
     /// Passes a message to the library, and returns what that would send.
-    fn step(&mut self, message: &noraft::Message, situation: Situation) -> noraft::Actions {
+    fn step(&mut self, message: &noraft::Message, input: ReplicaInput) -> noraft::Actions {
         if let Err(error) = self.raft.handle_message(message) {
             // Only a lost write can cause this: a rollback that nobody has witnessed.
             tracing::error!(%error, "a replica of entities differs from its leader, and is copied again");
             self.distrust_rows();
         }
-        self.follow_library(situation)
+        self.follow_library(input)
     }
 
     /// Takes over the term, the vote, the role and the entries that the library has decided on.
-    fn follow_library(&mut self, situation: Situation) -> noraft::Actions {
+    fn follow_library(&mut self, input: ReplicaInput) -> noraft::Actions {
         if self.term() != self.record.term {
             self.leading = None;
             self.election.forget_leader();
-            self.election.postpone(situation);
+            self.election.postpone(input);
         }
         let vote = (self.term(), self.raft.voted_for().map(u64::from));
         if vote != (self.record.term, self.record.voted_for) {
@@ -217,17 +217,17 @@ impl Replica {
         if self.raft.role().is_leader() {
             self.store_own_entries();
             let first_index = self.last().index;
-            self.leading.get_or_insert_with(|| Leading::new(first_index, situation.now));
+            self.leading.get_or_insert_with(|| Leading::new(first_index, input.now));
             self.election.succeed();
         }
         debug_assert_eq!(self.leading.is_some(), self.raft.role().is_leader(), "no leader removes itself");
         std::mem::take(self.raft.actions_mut())
     }
 
-    fn follow(&mut self, from: ReplicaId, node: NodeId, append: Append, situation: Situation) {
+    fn follow(&mut self, from: ReplicaId, node: NodeId, append: Append, input: ReplicaInput) {
         let Append { term, mut sequence, trim, must_copy, .. } = append;
         if term >= self.term() {
-            self.append(from, append, situation);
+            self.append(from, append, input);
             self.election.follow(from, node);
             self.trim = trim;
             self.output.wants_copy |= self.record.needs_copy || must_copy && self.applied < trim;
@@ -237,26 +237,26 @@ impl Replica {
         }
 
         let last = if self.record.needs_copy { Position::default() } else { self.last() };
-        let is_fit = situation.fitness == Fitness::Fit;
-        if !is_fit && situation.may_tell_fitness {
-            self.send(from, node, Body::Unfit(situation.fitness));
+        let is_fit = input.fitness == Fitness::Fit;
+        if !is_fit && input.may_tell_fitness {
+            self.send(from, node, Body::Unfit(input.fitness));
         }
 
-        let may_lead = situation.may_lead && (is_fit || situation.may_tell_fitness);
+        let may_lead = input.may_lead && (is_fit || input.may_tell_fitness);
         let acknowledgement = Acknowledgement { term: self.term(), sequence, last, may_lead };
         self.send(from, node, Body::Acknowledge(acknowledgement));
     }
 
     /// Does what time and the situation ask for. `is_busy` says that a change of the leader would interrupt work.
-    pub(crate) fn tick(&mut self, situation: Situation, is_busy: bool) {
+    pub(crate) fn tick(&mut self, input: ReplicaInput, is_busy: bool) {
         if self.leading.is_none() {
             if !planted(Mutant::NeverCampaignWhenIdle) || self.election.is_active() {
-                self.watch_leader(situation);
-                self.campaign_when_due(situation);
+                self.watch_leader(input);
+                self.campaign_when_due(input);
             }
-        } else if self.config.has_majority(|id, node| self.answers(id, node, situation)) {
-            self.change_members(situation);
-            self.choose_successor(situation, is_busy);
+        } else if self.config.has_majority(|id, node| self.answers(id, node, input)) {
+            self.change_members(input);
+            self.choose_successor(input, is_busy);
         } else {
             self.restart(self.raft.log().clone());
         }
@@ -268,9 +268,9 @@ impl Replica {
     }
 
     /// `read` gets the rows of an entry from the disk.
-    pub(crate) fn end_round(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) -> Output {
-        self.replicate(situation, read);
-        self.checkpoint(situation);
+    pub(crate) fn end_round(&mut self, input: ReplicaInput, read: &dyn Fn(u64) -> Option<Blob>) -> Output {
+        self.replicate(input, read);
+        self.checkpoint(input);
         self.take_output()
     }
 

@@ -1,23 +1,23 @@
 //! Runs entities on a simulated cluster while nodes crash, pause, join, leave and lose their disks, and the network
 //! splits. The same seed gives the same run.
 
-use crate::caller::locked;
-use crate::client::{Entities, Key};
-use crate::consensus::Consensus;
-use crate::entity::Entity;
+use crate::call::client::{Entities, Key};
+use crate::call::entity::Entity;
+use crate::call::protocol::Read;
 use crate::error::EntityError;
-use crate::hosting::HostEntities;
-use crate::operate::{backup, status};
-use crate::protocol::Read;
-use crate::routes::Hosted;
-use crate::rows::{self, Address};
+use crate::group::consensus::Consensus;
+use crate::group::operate::{backup, status};
+use crate::service::registration::HostEntities;
+use crate::service::routes::Registered;
+use crate::store::rows::{self, Address};
 use futures_util::FutureExt;
+use ringwork_cluster::context::entity_hooks::Replicas;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::internal::Draw;
 use ringwork_core::knobs;
 use ringwork_core::module::store::memory::MemoryStore;
-use ringwork_core::module::testing::Draw;
 use ringwork_core::wire::blob::Blob;
-use ringwork_runtime::context::groups::Groups;
+use ringwork_platform::locks::locked;
 use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_sim::history::{Operation, Outcome};
 use ringwork_sim::plan::Plan;
@@ -102,7 +102,7 @@ impl<E: Entity> Client<E> {
         let mut rows = BTreeMap::new();
         for group in local.caller.groups() {
             let page = backup::read(&local.caller, &id, group, Default::default(), usize::MAX).await?;
-            for item in ringwork_runtime::backup::rows::values(page.rows.0).unwrap_or_default() {
+            for item in ringwork_cluster::backup::rows::values(page.rows.0).unwrap_or_default() {
                 let backup::Item(row, value) = ringwork_core::wire::from_stored(&item)?;
                 rows.insert(row.0, value);
             }
@@ -112,14 +112,14 @@ impl<E: Entity> Client<E> {
         for (row, value) in &rows {
             let Some(address) = Address::of_row(row) else { continue };
             if *row == address.state() {
-                found.push((address.key().to_owned(), crate::state::shown(value)));
+                found.push((address.key().to_owned(), crate::call::state::shown(value)));
             } else if row[0] == rows::JOB
-                && let crate::leader::StoredJob(job) = crate::disk::parse(value)?
+                && let crate::group::leader::StoredJob(job) = crate::store::disk::parse(value)?
                 && let Some(action) = job.action().filter(|_| !job.is_timer())
                 && let to = Address::new(&action.service, &action.key)?
                 && !rows.contains_key(&to.message_receipt(job.id()))
             {
-                found.push((to.key().to_owned(), crate::state::shown(&action.body)));
+                found.push((to.key().to_owned(), crate::call::state::shown(&action.body)));
             }
         }
         Ok(found)
@@ -175,7 +175,7 @@ impl<E: Entity> Cluster<E> {
             let client = Client { entities: Entities::of_core(&*machine.core()?)?, run };
             let ended =
                 machine.inside(AssertUnwindSafe(async move { what(client).await }).catch_unwind()).await?;
-            ended.map_err(|panic| world.breaks(crate::method::panic_text(&*panic).to_owned())).ok()
+            ended.map_err(|panic| world.breaks(crate::call::method::panic_text(&*panic).to_owned())).ok()
         });
         Box::pin(async move { task.await.ok()? })
     }
@@ -203,10 +203,10 @@ impl<E: Entity> Cluster<E> {
     }
 }
 
-async fn unrest(caller: Arc<crate::caller::Caller>) -> Result<Option<String>, EntityError> {
+async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<String>, EntityError> {
     let local = Consensus::of(&caller.node).ok_or(EntityError::Unknown)?.local.clone();
     // A single node creates its groups at the first request.
-    caller.run(0, crate::protocol::Task::Read(Read::Members), crate::caller::WITHIN).await?;
+    caller.run(0, crate::call::protocol::Task::Read(Read::Members), crate::call::caller::WITHIN).await?;
     if let Some(group) = status::groups(&local).await.into_iter().find(|group| group.state != "ok") {
         return Ok(serde_json::to_string(&group).ok());
     }
@@ -250,7 +250,7 @@ impl ServiceClient for NoCommonRequests {
     }
 }
 
-impl<E: Hosted> Service for Hosting<E> {
+impl<E: Registered> Service for Hosting<E> {
     fn name(&self) -> &'static str {
         E::NAME
     }
@@ -277,8 +277,8 @@ impl<E: Hosted> Service for Hosting<E> {
             let consensus = Consensus::of(&*world.machine(*number).core()?)?;
             let state = consensus.local.node.ring.load().state().clone();
             let has_greeted_all =
-                state.members().all(|(node, _)| locked(&consensus.local.witness).trusts(node));
-            let has_three = crate::placement::intended(&state, 0, 3).len() == 3;
+                state.members().all(|(node, _)| locked(&consensus.local.detector).trusts(node));
+            let has_three = crate::store::placement::intended(&state, 0, 3).len() == 3;
             (has_three && has_greeted_all && consensus.exist() && consensus.are_placed(&state))
                 .then(|| state.target().key())
         };
@@ -291,7 +291,7 @@ impl<E: Hosted> Service for Hosting<E> {
     }
 }
 
-impl<E: Hosted> Clients for Simulated<E> {
+impl<E: Registered> Clients for Simulated<E> {
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
         let run = Rc::new(Run {
             world: world.clone(),
@@ -329,7 +329,7 @@ async fn repeat<E: Entity>(cluster: Cluster<E>, step: Step<E>, stopped: Rc<Cell<
     }
 }
 
-fn run<E: Hosted>(plan: Plan, simulated: Simulated<E>, is_readable: bool) -> Report {
+fn run<E: Registered>(plan: Plan, simulated: Simulated<E>, is_readable: bool) -> Report {
     let simulated = Rc::new(simulated);
     let report = ringwork_sim::world::run(plan, Rc::new(Hosting(simulated.clone())), is_readable);
     simulated.run.take();
@@ -339,7 +339,7 @@ fn run<E: Hosted>(plan: Plan, simulated: Simulated<E>, is_readable: bool) -> Rep
 /// For each seed, several clients repeat `step` at random nodes during the faults. A step ends early if its node dies.
 /// `check` runs once afterwards, when all messages have arrived. A panic in either fails the test, which then prints
 /// how to repeat that run.
-pub fn simulate<E: Hosted>(
+pub fn simulate<E: Registered>(
     seeds: impl IntoIterator<Item = u64>,
     step: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
     check: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
@@ -348,7 +348,7 @@ pub fn simulate<E: Hosted>(
 }
 
 /// As [`simulate`]. `host` adds further entities, shared values and effects to each node.
-pub fn simulate_with<E: Hosted>(
+pub fn simulate_with<E: Registered>(
     host: fn(NodeBuilder) -> NodeBuilder,
     seeds: impl IntoIterator<Item = u64>,
     step: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
@@ -369,7 +369,7 @@ fn advance_clocks(world: &World) {
 
 /// One run of [`simulate_with`].
 #[doc(hidden)]
-pub fn run_seed<E: Hosted>(
+pub fn run_seed<E: Registered>(
     host: fn(NodeBuilder) -> NodeBuilder,
     seed: u64,
     is_readable: bool,
@@ -406,7 +406,7 @@ pub fn run_seed<E: Hosted>(
 
 /// Runs a script that causes all faults itself, and returns what it has found.
 #[doc(hidden)]
-pub fn run_script<E: Hosted>(
+pub fn run_script<E: Registered>(
     host: fn(NodeBuilder) -> NodeBuilder,
     nodes: u8,
     script: impl AsyncFn(Cluster<E>) + Copy + 'static,
@@ -416,7 +416,7 @@ pub fn run_script<E: Hosted>(
         spares: 0,
         ring_size: 8,
         keys: 0,
-        durability: ringwork_runtime::storage::Durability::Os,
+        durability: ringwork_store::Durability::Os,
         commit_ms: 2,
         faults: Vec::new(),
         faults_for: Duration::ZERO,
@@ -428,7 +428,7 @@ pub fn run_script<E: Hosted>(
             cluster.quiet().await;
             let world = cluster.world().clone();
             if let Err(panic) = AssertUnwindSafe(script(cluster)).catch_unwind().await {
-                world.breaks(crate::method::panic_text(&*panic).to_owned());
+                world.breaks(crate::call::method::panic_text(&*panic).to_owned());
             }
         })
     });

@@ -2,10 +2,10 @@
 //! activated. The node validates the types.
 
 use awc::http::Method;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, write_line,
 };
-use ringwork_node::command::table::{Align, Table};
+use ringwork_server::command::table::{Align, Table};
 use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::time::Duration;

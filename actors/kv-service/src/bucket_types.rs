@@ -6,11 +6,11 @@ use crate::store::{AskedProps, ChangeFailure, DEFAULT_TYPE, DirectoryError};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
+use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::changes::{answer, needed, nothing};
-use ringwork_node::front::{AppState, Problem, input, only_get, only_post};
-use ringwork_runtime::cluster::administration::AdministrationRefusal;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::changes::{answer, needed, nothing};
+use ringwork_http::front::{AppState, Problem, input, only_get, only_post};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

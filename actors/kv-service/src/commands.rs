@@ -3,11 +3,11 @@
 
 use awc::http::Method;
 use bytes::Bytes;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
 };
-use ringwork_node::command::source::{self, STANDARD_INPUT};
+use ringwork_server::command::source::{self, STANDARD_INPUT};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;

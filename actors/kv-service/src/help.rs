@@ -1,9 +1,9 @@
 //! What the module adds to the dashboard, to the OpenAPI description, and to the help of the node's commands.
 
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
-use ringwork_node::declare;
-use ringwork_node::front::openapi::{Extended, text};
-use ringwork_node::modules::{CommandHelp, DashboardView, ShownInHelp};
+use ringwork_http::front::openapi::{Extended, text};
+use ringwork_server::declare;
+use ringwork_server::modules::{CommandHelp, DashboardView, ShownInHelp};
 
 const ONLY: &str =
     "kv: --only bucket:NAME or bucket:TYPE/NAME selects a bucket. Bucket types are definitions.";

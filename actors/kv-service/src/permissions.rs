@@ -1,8 +1,8 @@
 //! The permissions of kv, and which one each action needs. The names are Riak's, except for the service.
 
-use ringwork_node::declare;
-use ringwork_node::modules::{Needed, Permissions};
-use ringwork_node::percent::encode;
+use ringwork_http::percent::encode;
+use ringwork_server::declare;
+use ringwork_server::modules::{Needed, Permissions};
 
 declare!(
     Permissions::of("kv")

@@ -8,15 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::recovery;
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
+use ringwork_http::percent::encode;
 use ringwork_kv::content::{IndexEntry, IndexTerm, Link};
 use ringwork_kv::props::Datatype;
 use ringwork_kv::recovery::Objects;
 use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
-use ringwork_node::declare;
-use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
-use ringwork_node::operate::replication::Linkable;
-use ringwork_node::percent::encode;
-use ringwork_runtime::replication::{Limit, Replacement};
+use ringwork_replication::{Limit, Replacement};
+use ringwork_server::declare;
+use ringwork_server::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_server::operate::replication::Linkable;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -62,11 +62,10 @@ declare!(
             let name = directory::kept_from_links(metadata)?;
             Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
         })
-        .compared_by(directory::meaning)
-        .replaced_by(
-            |metadata, name, old, new| directory::replacement(metadata, name, old, new).map(Replacement::new)
-        )
-        .with_renderings(directory::rules_for_siblings)
+        .compared_by(ringwork_kv::internal::meaning)
+        .replaced_by(|metadata, name, old, new| ringwork_kv::internal::replacement(metadata, name, old, new)
+            .map(Replacement::new))
+        .with_renderings(ringwork_kv::internal::rules_for_siblings)
         .with_limits(|settings| {
             let KvSettings { object_bytes_max, siblings_max, .. } = settings.section();
             vec![

@@ -37,10 +37,10 @@ use fault::Fault;
 use path::{Bucket, Target};
 use query::Parameters;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::budget::Reserved;
+use ringwork_http::front::input;
 use ringwork_kv::ObjectName;
-use ringwork_node::front::budget::Reserved;
-use ringwork_node::front::input;
-use ringwork_node::modules::{Needed, Route};
+use ringwork_server::modules::{Needed, Route};
 
 /// Maximum body size on routes that take no object.
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
@@ -95,12 +95,12 @@ impl Riak {
         if let Some(why) = input::foreign_encoding(request, &body) {
             return Err(Fault::bad_request(why));
         }
-        ringwork_node::front::audit::note_body(request, &body);
+        ringwork_http::front::audit::note_body(request, &body);
         Ok((body.slice_ref(input::without_bom(&body)), room))
     }
 
     /// Charges a response body to the memory budget.
-    fn held(&self, bytes: Bytes) -> Result<ringwork_node::front::budget::HeldAnswer, Fault> {
+    fn held(&self, bytes: Bytes) -> Result<ringwork_http::front::budget::HeldAnswer, Fault> {
         self.app.answers.hold(bytes).ok_or_else(|| Fault::refused(&Refusal::Overloaded))
     }
 }
@@ -176,9 +176,9 @@ pub fn routes(config: &mut web::ServiceConfig) {
         config.service(web::resource(path).default_service(web::to(off)));
     }
     config
-        .service(ringwork_node::front::only_get("/", web::get().to(about::resources)))
-        .service(ringwork_node::front::only_get("/stats", web::get().to(about::stats)))
-        .service(ringwork_node::front::only_post("/kv/batch", web::post().to(batch::answer)))
+        .service(ringwork_http::front::only_get("/", web::get().to(about::resources)))
+        .service(ringwork_http::front::only_get("/stats", web::get().to(about::stats)))
+        .service(ringwork_http::front::only_post("/kv/batch", web::post().to(batch::answer)))
         .configure(super::bucket_types::routes);
 }
 

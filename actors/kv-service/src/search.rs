@@ -3,9 +3,9 @@
 
 use actix_web::web;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::{AppState, Problem};
-use ringwork_runtime::context::node_core::NodeCore;
+use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::{AppState, Problem};
 use ringwork_runtime::node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub trait Search: Send + Sync {
 type Connect = fn(&Node, &web::Data<AppState>) -> Option<Arc<dyn Search>>;
 type WaitSearchable = fn(&NodeCore, Duration) -> BoxFuture<'_, ()>;
 
-/// How kv finds the program's search module, for [`declare!`](ringwork_node::declare).
+/// How kv finds the program's search module, for [`declare!`](ringwork_server::declare).
 pub struct SearchProvider {
     connect: Connect,
     wait_searchable: WaitSearchable,

@@ -9,13 +9,13 @@ use crate::search::Search;
 use actix_web::web;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::budget::Reserved;
+use ringwork_http::front::{AppState, Problem};
+use ringwork_http::percent::encode;
 use ringwork_kv::ObjectName;
 use ringwork_kv::limits::OBJECT_BYTES_WARN_DEFAULT;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::budget::Reserved;
-use ringwork_node::front::{AppState, Problem};
-use ringwork_node::modules::Needed;
-use ringwork_node::percent::encode;
+use ringwork_server::modules::Needed;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The settings of kv. The comments appear in `config/reference.toml`.
 
-use ringwork_node::modules::Port;
-use ringwork_node::settings::{Kind, Rule, Settings, SettingsOfModule, Size, Span};
-use ringwork_node::{declare, section};
+use ringwork_server::modules::Port;
+use ringwork_server::settings::{Kind, Rule, Settings, SettingsOfModule, Size, Span};
+use ringwork_server::{declare, section};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
 

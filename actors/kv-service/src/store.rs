@@ -8,7 +8,7 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! actix_rt::System::new().block_on(async {
-//!     let options = ringwork_node::server::trial_options(Placement::Here);
+//!     let options = ringwork_server::server::trial_options(Placement::Here);
 //!     let node = Node::builder(options).service::<Kv>(KvConfig::default()).start().await?;
 //!     let store = KvStore::new(node.service::<Kv>().ok_or("kv is not hosted")?);
 //!
@@ -32,6 +32,7 @@ mod lists;
 mod mapping;
 mod old_coordinators;
 mod once;
+mod put;
 mod resends;
 pub(super) mod statistics;
 
@@ -44,23 +45,19 @@ pub use lists::{Buckets, BucketsFailure, Keys};
 pub(crate) use jobs::Asker;
 
 use once::{KeyedUpdate, Once, preferring};
+use ringwork_cluster::request::{ReadFailure, ReadResult, Service, WriteResult};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
 use ringwork_core::ids::{Dot, NodeId, ReplicaId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Objections, ReadFailure, ReadResult, Runner, Service, WriteResult};
+use ringwork_platform::time::Moment;
 use statistics::Statistics;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use ringwork_kv::*;
-
-/// If a write of at least this age finds a value that was certainly requested later, it counts as replaced by it.
-/// Otherwise the value may come from a node whose clock is ahead, and the write gets a new timestamp.
-const LATE_AFTER: Duration = Duration::from_millis(250);
 
 /// The default timeout of a request, as in Riak.
 pub const WITHIN_DEFAULT: Duration = Duration::from_secs(60);
@@ -431,93 +428,6 @@ impl KvStore {
         done
     }
 
-    async fn write(
-        &self,
-        request: &Request<'_>,
-        put: PutRequest,
-        key: Option<OperationKey>,
-        options: QuorumOptions,
-        ends: Moment,
-    ) -> Result<PutDone, KvFailure> {
-        self.check_name(request.name)?;
-        let node = &self.calls.core().node;
-        let requested = node.clock.moment();
-        let mut operation = Operation { key, ..Operation::of(node.stamp_above(HybridTime::default())) };
-        let PutRequest { content, seen, conditions, return_object } = put;
-        let name = request.name;
-        let before = request.quorums.read(request.props)?.first;
-        let rules = request.props.put_rules();
-        let once = Once { store: self, request, options, ends };
-        if let Some(key) = key.filter(|_| rules.conflicts == Conflicts::Siblings && !content.deleted) {
-            // Two attempts can run at two replicas. Siblings of operations with one name are one value.
-            operation.name = siphasher::sip::SipHasher13::new_with_keys(key.bits(), 5).hash(&content.value);
-        }
-
-        // Also read first if the first value wins, because the coordinating vnode may have missed that value.
-        let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
-        let read = if judges {
-            Some(Box::pin(self.read_for_certain(name, before, ends)).await?)
-        } else if key.is_some() || return_object && rules.conflicts == Conflicts::Siblings {
-            // The coordinating vnode may have missed the first attempt, or a sibling that the answer must have.
-            Some(Box::pin(once.read_before()).await?)
-        } else {
-            None
-        };
-        let mut put = Put { name: name.clone(), content, seen, read, conditions, rules, return_object };
-        if let Some(key) = key.filter(|key| deletes_updates(request, &put, *key)) {
-            let command =
-                |name| KvCommand::Write(Box::new(Write { put: Put { name, ..put.clone() }, operation }));
-            return Box::pin(once.run_keyed(KeyedUpdate { key, is_repeatable: true, command })).await;
-        }
-
-        let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
-        loop {
-            let had_read = put.read.is_some();
-            let runner = match rules.conflicts {
-                // Conditions and keys are checked atomically only at one replica.
-                Conflicts::Siblings if judges || key.is_some() => preferring(once.first().await),
-                Conflicts::Siblings => preferring(once.nearest().await),
-                // The time of the request makes two runs one write.
-                _ => Runner::First,
-            };
-            let calls = once.calls().by(runner);
-            let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
-            let mut objections = Objections::default();
-            let written = calls.run_checked(write, &mut objections).await?;
-
-            let outcome = match outcome(written) {
-                // An earlier attempt may be stored.
-                Err(_) if may_be_stored => return Err(KvFailure::Unknown { acks: 0 }),
-                outcome => outcome?,
-            };
-            may_be_stored |= matches!(outcome, Outcome::Done(_));
-            // A write that has read first has seen all earlier ones.
-            let may_be_hidden =
-                !had_read && matches!(rules.conflicts, Conflicts::Latest | Conflicts::Overwrite);
-            match if may_be_hidden { outcome.with_objections(&objections.replies) } else { outcome } {
-                Outcome::Done(done) => return Ok(done),
-                Outcome::Overtaken(latest, done) => {
-                    let is_late = node.clock.moment().saturating_sub(requested) >= LATE_AFTER;
-                    let clock_is_behind = latest > node.stamp_above(HybridTime::default()).time;
-                    let is_later = latest.milliseconds() > requested_at.milliseconds() + node.clock_lag_ms();
-                    if has_new_time || (is_late && is_later && !clock_is_behind) {
-                        // The write counts as applied and then replaced by the later write.
-                        return Ok(done);
-                    }
-                    has_new_time = true;
-                    // A late write must not pass those that were requested after it.
-                    let (after, now) =
-                        (HybridTime(latest.0.saturating_add(1)), node.stamp_above(latest).time);
-                    operation.at = if is_late { after } else { now.max(after) };
-                }
-                Outcome::Behind if had_read => return Err(unexpected_reply()),
-                // The writer's context is ahead of the vnode, so retry with the object from a quorum read. If that read
-                // is degraded, the values it missed remain as siblings; nothing is lost.
-                Outcome::Behind => put.read = Some(Box::pin(self.read_object(name, before, ends)).await?.0),
-            }
-        }
-    }
-
     /// Adds `amount`, which may be negative, to a Riak 1.4 counter. The bucket must keep siblings. The result contains
     /// the coordinating vnode's copy after the write. After [`KvFailure::Unknown`], the amount may have been added, and
     /// a retry without an idempotency key adds it again.
@@ -630,13 +540,6 @@ impl KvStore {
         self.wait_searchable(request.props, ends).await;
         Ok(Deleted::Done { alone: done.alone })
     }
-}
-
-/// Whether a write deletes a counter or data type that does not know its key. Such a delete gets a receipt.
-fn deletes_updates(request: &Request<'_>, put: &Put, key: OperationKey) -> bool {
-    let is_updated =
-        |read: &Object| request.props.datatype.is_some() || matches!(Counter::of(read), Ok(Some(_)));
-    put.content.deleted && put.read.as_ref().is_some_and(|read| is_updated(read) && !read.has_key(key))
 }
 
 /// The outcome of a coordinated write.

@@ -1,8 +1,8 @@
 //! A node with kv alone, for the tests of this crate.
 
-use ringwork_node::command::client::NodeClient;
-use ringwork_node::server::{Served, serve};
-use ringwork_node::settings::{Engine, Settings};
+use ringwork_server::command::client::NodeClient;
+use ringwork_server::server::{Served, serve};
+use ringwork_server::settings::{Engine, Settings};
 use serde_json::json;
 
 /// Settings for a node in memory.

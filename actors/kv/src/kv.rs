@@ -2,6 +2,8 @@
 //! what it leaves, and what a read returns. The format of rows is in `rows`, the handling of deleted objects in `reap`,
 //! listings are in [`crate::keys`]. The vnode does not know about replicas: an item to merge can come from anywhere.
 
+mod replies;
+
 use crate::command::{Add, KvCommand, KvReply, Put, PutRefusal, PutReply, Stored, Write};
 use crate::content::Content;
 use crate::counter::keyed::KeyedAdditions;
@@ -14,11 +16,12 @@ use crate::limits::{
     SIBLINGS_WARN_DEFAULT,
 };
 use crate::name::ObjectName;
-use crate::object::{Conflicts, KvItem, Object, Outline};
+use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::{KeyUse, Operation, Remembered};
 use crate::parts;
 use crate::reap::Burials;
 use crate::rows::{self, RowError};
+use replies::{clocks_needing_full_read, joined};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
@@ -415,67 +418,6 @@ fn has_counted(object: &Object, counter: &Counter, operation: &Operation) -> boo
         .key
         .is_some_and(|key| counter.has(key.entry()) || object.use_of(key, &written) != KeyUse::New);
     by_key || counter.has(operation.entry()) || object.has_done(operation)
-}
-
-/// Joins the full replies; `None` if there are none.
-fn joined_wholes(replies: &[KvReply]) -> Option<Option<KvItem>> {
-    let wholes = replies.iter().filter_map(|reply| match reply {
-        KvReply::Object(item) => Some(item),
-        _ => None,
-    });
-    let mut seen = false;
-    let all = wholes.inspect(|_| seen = true).flatten().cloned().reduce(KvItem::join);
-    seen.then_some(all)
-}
-
-/// Joins the states of the replicas, and lists the replicas that lack something. A reply with only the clock is enough
-/// to see that.
-fn joined(replies: &[KvReply]) -> Option<Resolution<Kv>> {
-    if let [only @ KvReply::Object(_)] = replies {
-        return Some(Resolution { reply: only.clone(), repairs: Vec::new() });
-    }
-
-    let all = joined_wholes(replies)?;
-    let clock = all.as_ref().map(|all| all.object.outline());
-    let lacks = |reply: &KvReply| match reply {
-        KvReply::Object(item) => *item != all,
-        KvReply::Outline(theirs) => *theirs != clock,
-        KvReply::Put(_) => false,
-    };
-    let lacking = replies.iter().enumerate().filter(|(_, reply)| lacks(reply)).map(|(place, _)| place);
-    let repairs = all.iter().flat_map(|all| lacking.clone().map(|place| (place, all.clone()))).collect();
-    Some(Resolution { reply: KvReply::Object(all), repairs })
-}
-
-/// The indexes of replies with only a clock that show more than the full replies: a single one if it includes all
-/// others, otherwise each one that adds something.
-fn clocks_needing_full_read(replies: &[KvReply]) -> Vec<usize> {
-    let wholes = joined_wholes(replies);
-    let mut seen = wholes.as_ref().and_then(|all| Some(all.as_ref()?.object.outline())).unwrap_or_default();
-    let clocks: Vec<(usize, &Outline)> = (replies.iter().enumerate())
-        .filter_map(|(place, reply)| match reply {
-            KvReply::Outline(Some(clock)) => Some((place, clock)),
-            _ => None,
-        })
-        .filter(|(_, clock)| !seen.includes(clock))
-        .collect();
-    if let Some((place, _)) =
-        clocks.iter().find(|(_, one)| clocks.iter().all(|(_, other)| one.includes(other)))
-    {
-        return vec![*place];
-    }
-    let mut to_read = Vec::new();
-    for (place, clock) in clocks {
-        if !seen.includes(clock) {
-            seen.join(clock);
-            to_read.push(place);
-        }
-    }
-    // No replica has the object, but none was asked for the full reply. Any of them can give it.
-    if to_read.is_empty() && wholes.is_none() {
-        to_read.extend(replies.iter().position(|reply| matches!(reply, KvReply::Outline(_))));
-    }
-    to_read
 }
 
 impl Vnode for Kv {

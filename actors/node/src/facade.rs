@@ -1,10 +1,12 @@
-//! The parts of core and of the runtime that authors of modules and embedders use.
+//! The documented interface: what authors of modules, and programs that embed a node, use of the inner crates.
 
 /// What a module needs, in one import.
 ///
 /// This includes the low-level trait [`Vnode`](ringwork_core::module::vnode::Vnode) and its types. They are documented
 /// in [`ringwork_core::module`].
 pub mod prelude {
+    #[doc(inline)]
+    pub use ringwork_cluster::actor::{ActorModule, Call, Entries, Handles, OfActor, VnodeHandle};
     #[doc(hidden)]
     pub use ringwork_core::prelude::*;
     #[doc(inline)]
@@ -12,8 +14,6 @@ pub mod prelude {
         CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Latest, Lease, Max, Min, OfItems,
         Once, Outgoing, Ranking, Runs, SavedItems,
     };
-    #[doc(inline)]
-    pub use ringwork_runtime::actor::{ActorModule, Call, Entries, Handles, OfActor, VnodeHandle};
     #[doc(no_inline)]
     pub use {
         crate::declare,
@@ -44,8 +44,58 @@ pub mod testing {
 /// A node without HTTP, inside another program.
 pub mod node {
     #[doc(inline)]
-    pub use ringwork_runtime::{
-        node::{Node, NodeBuilder, NodeOptions, StartError},
-        platform::spawner::Placement,
+    pub use {
+        ringwork_platform::spawner::Placement,
+        ringwork_runtime::node::{Node, NodeBuilder, NodeOptions, StartError},
     };
+}
+
+/// Adds a module to a node: its settings, routes, state for handlers, metrics and commands.
+pub mod modules {
+    #[doc(inline)]
+    pub use ringwork_server::modules::{
+        ActorAt, ActorFactory, Actors, AppState, At, CallError, Calls, Claimed, Following, FollowingAll,
+        LoggedIn, Metric, Module, Modules, Needed, Permissions, Problem, Route, Routes, Service, events,
+    };
+    #[doc(hidden)]
+    pub use ringwork_server::modules::{
+        Buckets, CommandHelp, DashboardView, DevPort, Examples, Port, ShownInHelp,
+    };
+}
+
+/// The `main` of a node program, with the commands for operators and those that its modules add.
+pub mod program {
+    #[doc(inline)]
+    pub use ringwork_cli::program::run;
+    #[doc(hidden)]
+    pub use ringwork_cli::program::{command_line, run_command};
+}
+
+/// Runs a whole node, with its HTTP server, inside another program.
+#[allow(deprecated)]
+pub mod server {
+    #[doc(inline)]
+    pub use ringwork_server::server::{ServeError, Served, options, serve, trial_options};
+    #[doc(hidden)]
+    pub use ringwork_server::server::{app_state, look_around, serve_given, serve_program, wait_for_members};
+}
+
+/// A node's settings. They are loaded once, before anything starts. `ringwork config reference` describes them.
+pub mod settings {
+    #[doc(hidden)]
+    pub use ringwork_server::settings::{
+        CONFIG_FILE_BYTES_MAX, ClusterSettings, Durability, ENVIRONMENT_PREFIX, ENVIRONMENT_SEPARATOR,
+        Engine, HandoffSettings, HttpSettings, Key, Kind, LOCATION_CHARACTERS_MAX, LOG_FILTER_BYTES_MAX,
+        LogFormat, LogSettings, NODE_NAME_CHARACTERS_MAX, NodeSettings, Origin, PATH_BYTES_MAX, PROBLEMS_MAX,
+        Problem, QuorumSetting, QuorumSettings, Rate, RepairSettings, RetentionAge, Rule, RuntimeSettings,
+        Section, SectionValues, SecuritySettings, SettingsOfModule, Size, Span, Stated, StoreSettings,
+        TransferPriority, ValueError, Values, environment, keys, read_field, reference, sections, toml_value,
+    };
+    #[doc(inline)]
+    pub use ringwork_server::settings::{Loaded, Override, Settings, SettingsError, Sources};
+
+    #[doc(hidden)]
+    pub mod resources {
+        pub use ringwork_server::settings::resources::{DiskSettings, MemorySettings};
+    }
 }

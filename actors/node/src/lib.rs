@@ -8,35 +8,25 @@
 //! | test it | [`testing`], and the crate `ringwork-sim` |
 //! | run a node inside another program | [`server`] and [`settings`], or [`node`] without HTTP |
 
-#[doc(hidden)]
-pub mod command;
-#[cfg(feature = "chat-state")]
-#[doc(hidden)]
-pub mod compat;
-#[doc(hidden)]
-pub mod config;
-#[doc(hidden)]
-pub mod dev;
 mod facade;
-#[doc(hidden)]
-pub mod front;
-mod logging;
-pub mod modules;
-#[doc(hidden)]
-pub mod operate;
-#[doc(hidden)]
-pub mod percent;
-pub mod program;
-#[doc(hidden)]
-pub mod security;
-pub mod server;
-pub mod settings;
-#[doc(hidden)]
-pub mod start;
+mod released;
 
-pub use facade::{node, prelude, testing};
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+pub mod internal {
+    #[doc(hidden)]
+    pub use {
+        ringwork_cli as cli, ringwork_core::internal as core, ringwork_http as http,
+        ringwork_runtime::internal::*, ringwork_server as server,
+    };
+}
+
+pub use facade::{modules, node, prelude, program, server, settings, testing};
 /// Declares a fact about a module that holds whether or not it runs, such as its [permissions](modules::Permissions).
 #[doc(inline)]
 pub use inventory::submit as declare;
+#[doc(hidden)]
+pub use released::*;
+#[doc(hidden)]
+pub use ringwork_server::section;
 #[doc(hidden)]
 pub use {ringwork_core as core, ringwork_runtime as runtime};

@@ -1,14 +1,9 @@
 //! Paths of release 0.1 for items that have moved since. Programs that use them still compile, with a warning that says
 //! where to look.
 
-use crate::cluster::ring_manager::RingMessage;
-use crate::net::Responder;
-use ringwork_core::cluster::membership::{Ownership, StatePart};
-use ringwork_core::ids::NodeId;
-
 macro_rules! moved {
     ($($old:ident => $($new:ident)::+;)+) => {$(
-        #[deprecated(since = "0.1.1", note = "it has moved: the front page of ringwork_runtime says where to")]
+        #[deprecated(since = "0.1.1", note = "it has moved: see src/compat.rs of ringwork-runtime")]
         #[allow(missing_docs)]
         pub mod $old {
             pub use crate::$($new)::+::*;
@@ -37,7 +32,7 @@ moved! {
 
 macro_rules! renamed {
     ($($old:ident => $($new:ident)::+ { $($now:ident as $was:ident),+ })+) => {$(
-        #[deprecated(since = "0.1.1", note = "it has moved: the front page of ringwork_runtime says where to")]
+        #[deprecated(since = "0.1.1", note = "it has moved: see src/compat.rs of ringwork-runtime")]
         #[allow(missing_docs)]
         pub mod $old {
             pub use crate::$($new)::+::*;
@@ -70,34 +65,19 @@ pub mod antientropy {
 #[deprecated(since = "0.1.1", note = "it is in ringwork_runtime::partition::vnode")]
 pub mod vnode {
     pub use crate::partition::vnode::*;
-    pub use crate::storage::incarnation::Incarnation;
+    pub use ringwork_store::incarnation::Incarnation;
 }
 
 pub(crate) use {moved, renamed};
 
-impl<V: ringwork_core::module::vnode::Vnode> crate::partition::vnode_master::Routes<V> {
-    /// An empty table.
-    #[deprecated(note = "use `default`: a table has room for any number of partitions")]
-    pub fn new(_partitions: usize) -> Self {
-        Self::default()
-    }
-}
-
-/// Messages of the first release that have other names now. They can be built, but not matched.
-#[allow(non_snake_case, missing_docs)]
-impl RingMessage {
-    #[deprecated(since = "0.1.1", note = "use HintedAsked")]
-    pub fn StraysAsked(node: NodeId, generation: u64, respond: Responder) -> Self {
-        Self::HintedAsked(node, generation, respond)
-    }
-
-    #[deprecated(since = "0.1.1", note = "use HintedReply")]
-    pub fn StraysTold(node: NodeId, round: u64, part: Option<StatePart>) -> Self {
-        Self::HintedReply(node, round, part)
-    }
-
-    #[deprecated(since = "0.1.1", note = "use AskState")]
-    pub fn Heard(ownership: Ownership) -> Self {
-        Self::AskState(ownership.holder)
+#[allow(deprecated)]
+impl crate::node::NodeBuilder {
+    #[deprecated(note = "use the crate ringwork-entity")]
+    #[doc(hidden)]
+    pub fn groups<B: crate::context::groups::GroupsBuilder + Default>(
+        self,
+        change: impl FnOnce(&mut B),
+    ) -> Self {
+        self.with_entities(change)
     }
 }

@@ -1,49 +1,35 @@
-//! The runtime of ringwork: actors that run the state machines of `ringwork-core`. It owns threads, clocks, the store
-//! and the addresses of actors, and leaves every decision about rules to core.
+//! The runtime of ringwork: [`node`] starts the parts of a node in order, connects them, and stops them. The parts are in
+//! inner crates, and each imports only from those above it in this table:
 //!
-//! A folder may import only from folders above it in this table:
-//!
-//! | folder | about |
+//! | crate | about |
 //! |---|---|
-//! | [`platform`] | time, randomness, threads, files, mailboxes |
-//! | [`net`] | connections between nodes, their response times and clocks |
-//! | [`storage`] | group commit, the storage engine, data generations |
-//! | [`context`] | state that all parts of a node share |
-//! | [`partition`] | vnodes, their masters, requests to them |
-//! | [`cluster`] | ring manager, gossip agent, joining, claimant, what operators ask and see |
-//! | [`request`] | the coordinator: writes, reads, listings |
-//! | [`outbox`] | timers, messages between keys, effects |
-//! | [`actor`] | modules that are actix actors |
-//! | [`repair`] | anti-entropy |
-//! | [`handoff`] | transfers of partitions |
-//! | `replication` | links to other clusters, and change streams |
-//! | [`operator`] | requests of operators, status and metrics |
-//! | [`node`] | start, stop, wiring |
+//! | `ringwork-platform` | time, randomness, threads, files, mailboxes |
+//! | `ringwork-net` | connections between nodes, their response times and clocks |
+//! | `ringwork-store` | the storage engine, group commit, data generations |
+//! | `ringwork-cluster` | the actors: vnodes, ring manager, gossip agent, coordinator, repair, handoff |
+//! | `ringwork-replication` | links to other clusters, and change streams |
 //!
-//! **Invariant:** there is no actor registry and no global state, except for the reader of the engine's log
-//! ([`storage::engine::engine_log`]) and the list of threads that run methods (`platform::marks`). Addresses are passed
-//! in. [`platform::post::Postbox`] is the only way to an actor's mailbox. [`platform::spawner::Spawner`] decides on
-//! which thread an actor starts. [`platform::time`] and [`platform::randomness`] are the only sources of time and
-//! random bytes.
+//! The paths that earlier releases had for these parts still work, and are hidden here.
+//!
+//! **Invariant:** there is no actor registry and no global state, except for the reader of the engine's log and the
+//! list of threads that run methods. Addresses are passed in. A `Postbox` is the only way to an actor's mailbox. The
+//! `Spawner` decides on which thread an actor starts. `ringwork-platform` is the only source of time and random bytes.
 
-pub mod actor;
-#[doc(hidden)]
-pub mod backup;
-pub mod cluster;
 mod compat;
-pub mod context;
-pub mod handoff;
-pub mod net;
 pub mod node;
-pub mod operator;
-pub mod outbox;
-pub mod partition;
-pub mod platform;
-pub mod repair;
+mod released;
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 #[doc(hidden)]
-pub mod replication;
-pub mod request;
-pub mod storage;
+pub mod internal {
+    pub use {
+        ringwork_cluster as cluster, ringwork_net as net, ringwork_platform as platform,
+        ringwork_replication as replication, ringwork_store as store,
+    };
+}
+
+#[doc(hidden)]
+pub use released::*;
 
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -17,32 +17,32 @@ mod starting;
 mod watchdog;
 mod wiring;
 
-use crate::cluster::administration::Administration;
-use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
-use crate::cluster::ring_manager::RingManager;
-use crate::context::groups::GroupsBuilder;
-use crate::context::handoff_monitor::TransferPriority;
-use crate::context::modules::{HostedEffect, Reachable};
-pub use crate::context::node_core::{Ending, NodeCore, NodeLimits};
-use crate::context::run_time_settings::RunTimeSetting;
-use crate::operator::cluster_administration::ClusterAdministration;
-pub use crate::partition::hosted::ServiceCensus;
-use crate::partition::hosted::{HostedService, Hosting, Services};
-pub use crate::partition::service_core::ServiceCore;
-use crate::partition::vnode_master::VnodeMaster;
-use crate::platform::post::Postbox;
-use crate::repair::AntiEntropy;
-use crate::replication::{LinkHost, Replication};
-use crate::request::Service;
-pub use crate::storage::start_error::StartError;
 use identity::Identity;
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use options::Keep;
 pub use options::{ClusterOptions, DataLocation, NodeOptions};
+use ringwork_cluster::cluster::administration::Administration;
+use ringwork_cluster::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
+use ringwork_cluster::cluster::ring_manager::RingManager;
+use ringwork_cluster::context::entity_hooks::EntityBuilder;
+use ringwork_cluster::context::handoff_monitor::TransferPriority;
+use ringwork_cluster::context::modules::{HostedEffect, Reachable};
+pub use ringwork_cluster::context::node_core::{Ending, NodeCore, NodeLimits};
+use ringwork_cluster::context::run_time_settings::RunTimeSetting;
+use ringwork_cluster::operator::cluster_administration::ClusterAdministration;
+pub use ringwork_cluster::partition::hosted::ServiceCensus;
+use ringwork_cluster::partition::hosted::{HostedService, Hosting, Services};
+pub use ringwork_cluster::partition::service_core::ServiceCore;
+use ringwork_cluster::partition::vnode_master::VnodeMaster;
+use ringwork_cluster::repair::AntiEntropy;
+use ringwork_cluster::request::Service;
 use ringwork_core::gossip::detector::Availability;
-use ringwork_core::module::store::integrity::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL};
+use ringwork_core::internal::integrity::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL};
 use ringwork_core::module::vnode::{Vnode, service_name};
+use ringwork_platform::post::Postbox;
+use ringwork_replication::{LinkHost, Replication};
+pub use ringwork_store::start_error::StartError;
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -84,7 +84,7 @@ pub struct NodeBuilder {
     services: Vec<ServiceStart>,
     effects: Vec<(&'static str, HostedEffect)>,
     checks: Vec<HealthCheck>,
-    groups: Option<Box<dyn GroupsBuilder>>,
+    entities: Option<Box<dyn EntityBuilder>>,
     settings: Vec<RunTimeSetting>,
     pub(crate) takes_any_ring_size: bool,
     pub(crate) transfer_priority: TransferPriority,
@@ -147,12 +147,12 @@ impl NodeBuilder {
         self.service::<V>(config)
     }
 
-    /// Changes the builder of the groups, which is created at the first call.
+    /// Changes the builder of the entities, which is created at the first call.
     #[doc(hidden)]
-    pub fn groups<B: GroupsBuilder + Default>(mut self, change: impl FnOnce(&mut B)) -> Self {
-        let groups: &mut dyn Any = &mut **self.groups.get_or_insert_with(|| Box::new(B::default()));
-        debug_assert!(groups.is::<B>(), "a node has one kind of groups");
-        groups.downcast_mut().map(change);
+    pub fn with_entities<B: EntityBuilder + Default>(mut self, change: impl FnOnce(&mut B)) -> Self {
+        let builder: &mut dyn Any = &mut **self.entities.get_or_insert_with(|| Box::new(B::default()));
+        debug_assert!(builder.is::<B>(), "a node has one builder of entities");
+        builder.downcast_mut().map(change);
         self
     }
 
@@ -185,7 +185,7 @@ impl Node {
             services,
             effects,
             checks,
-            groups: None,
+            entities: None,
             settings,
             takes_any_ring_size: false,
             transfer_priority,
@@ -257,8 +257,8 @@ impl Node {
     /// stop in time.
     pub async fn stop(mut self, patience: Duration) -> Result<(), StartError> {
         self.refuse_new_work();
-        if let Some(groups) = self.core.groups() {
-            let _ = tokio::time::timeout(patience, groups.stop()).await;
+        if let Some(hooks) = self.core.entity_hooks() {
+            let _ = tokio::time::timeout(patience, hooks.lifecycle.clone().stop()).await;
         }
 
         // This ends the running transfers. They are resumed from their last acknowledged key.
@@ -291,7 +291,7 @@ impl Node {
         // Drop the references that the parts hold to the node, so that it can be freed.
         self.core.started.store(None);
         self.core.calls.end();
-        self.core.modules.groups.store(None);
+        self.core.modules.entity_hooks.store(None);
         self.core.handoff_manager.store(None);
         self.core.spawner.stop();
         drop(self.lock.take());

@@ -9,22 +9,23 @@ use crate::SearchFuture;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
+use ringwork_cluster::cluster::administration::AdministrationRefusal;
+use ringwork_cluster::context::metadata::{catch_up, change};
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_core::replication::directory::Directory;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::changes::{answer, optional};
+use ringwork_http::front::{Problem, input, only_get};
+use ringwork_http::percent;
 use ringwork_kv::directory::search_indexes;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::changes::{answer, optional};
-use ringwork_node::front::{Problem, input, only_get};
-use ringwork_node::modules::Needed;
-use ringwork_node::percent;
-use ringwork_runtime::cluster::administration::AdministrationRefusal;
-use ringwork_runtime::context::metadata::{catch_up, change};
+use ringwork_platform::locks::locked;
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::items::key;
 use ringwork_search::schema::{DEFAULT_NAME, Kind, Schema, SchemaError};
+use ringwork_server::modules::Needed;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const EXAMPLE: &str = r#"{"schema": "books"}, or {} for the default schema"#;
@@ -95,11 +96,11 @@ pub(super) async fn changed<T: Send + 'static>(
         let made = make(metadata, at);
         let refused =
             made.as_ref().err().map(|error| AdministrationRefusal::new("bad-index", error.to_string()));
-        *outcome_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
+        *locked(&outcome_slot) = Some(made);
         refused.map_or(Ok(()), Err)
     });
     let done = done.await;
-    match (outcome.lock().unwrap_or_else(PoisonError::into_inner).take(), done) {
+    match (locked(&outcome).take(), done) {
         (Some(Err(error)), _) => Err(directory_problem(&error)),
         (_, Err(refusal)) => Err(Problem::administration(refusal)),
         (Some(Ok(made)), Ok(_)) => Ok(made),

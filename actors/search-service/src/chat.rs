@@ -9,10 +9,10 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_chat::Chat;
 use ringwork_core::module::vnode::Vnode;
-use ringwork_node::front::changes::answer;
-use ringwork_node::front::openapi::{Described, number};
-use ringwork_node::front::{Problem, access, input, only_get};
-use ringwork_node::security::permission::{Needed, encode};
+use ringwork_http::front::changes::answer;
+use ringwork_http::front::openapi::{Described, number};
+use ringwork_http::front::{Problem, access, input, only_get};
+use ringwork_http::security::permission::{Needed, encode};
 use ringwork_search::order::{CURSOR_START, SortBy, cursor, cursor_after};
 use ringwork_search::request::{Hit, Search};
 use serde_json::Value;
@@ -40,7 +40,7 @@ struct FoundMessage {
     sent_at: Option<String>,
 }
 
-ringwork_node::declare!(Described(|api| {
+ringwork_server::declare!(Described(|api| {
     let text = || serde_json::json!({ "type": "string" });
     api.route("GET /chat/search", "Finds messages, once the index chat exists")
         .needs("q", text(), "A query in Lucene's syntax")

@@ -6,12 +6,12 @@ pub(crate) mod files;
 
 use super::schema_text::{UPLOAD_BYTES_MAX, with_files};
 use awc::http::Method;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
 };
-use ringwork_node::command::source;
-use ringwork_node::command::table::{Align, Table, bytes};
+use ringwork_server::command::source;
+use ringwork_server::command::table::{Align, Table, bytes};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::{Component, Path, PathBuf};

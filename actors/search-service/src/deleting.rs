@@ -2,10 +2,10 @@
 
 use super::writing::{Target, together};
 use super::{Calls, SearchNode, searching};
+use ringwork_cluster::context::metadata::change;
 use ringwork_core::module::item::ItemFields;
-use ringwork_node::front::Problem;
-use ringwork_runtime::context::metadata::change;
-use ringwork_runtime::replication::may_delete_all;
+use ringwork_http::front::Problem;
+use ringwork_replication::may_delete_all;
 use ringwork_search::directory;
 use ringwork_search::document::block::{ROOT, is_block};
 use ringwork_search::document::{Fields, id_of};

@@ -4,10 +4,11 @@
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_kv::directory::{bucket_props, indexes_of_datatypes, search_indexes};
+use ringwork_platform::locks::locked;
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::schema::{DEFAULT_NAME, DEFAULT_XML, Schema, SchemaError};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// What the default schema gains in an index of kv's data types, as in Riak. Other indexes may have texts in fields
 /// with such names.
@@ -88,7 +89,7 @@ impl Catalog {
         n_val: usize,
         name: &str,
     ) -> Result<Arc<Listed>, DirectoryError> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = locked(&self.0);
         kept.take_if(|(of, _)| !Arc::ptr_eq(of, &metadata));
         let (_, all) = kept.get_or_insert_with(|| {
             let mut sources = super::sources::by_index(&metadata, n_val);

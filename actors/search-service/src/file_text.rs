@@ -15,7 +15,7 @@ mod sheet;
 mod tests;
 mod xml;
 
-use ringwork_runtime::platform::time::{Clock, Moment};
+use ringwork_platform::time::{Clock, Moment};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use ringwork_search::value::shown;
 use std::collections::{BTreeMap, BTreeSet};

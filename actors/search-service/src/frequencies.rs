@@ -1,10 +1,11 @@
 //! A cache of the cluster-wide term frequencies of queries. Entries are valid for one second, so a frequent or paged
 //! query fetches them from the nodes once per second. The caller does the fetching.
 
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
 use ringwork_search::request::{Search, Statistics};
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long an entry is valid.
@@ -43,13 +44,13 @@ pub(super) struct KeptFrequencies(Mutex<HashMap<Query, (Moment, Statistics)>>);
 impl KeptFrequencies {
     /// The frequencies for a query, if they were counted less than a second ago.
     pub(super) fn get(&self, query: &Query, now: Moment) -> Option<Statistics> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = locked(&self.0);
         kept.get(query).filter(|(since, _)| now < *since + USED_FOR).map(|(_, counted)| counted.clone())
     }
 
     /// Caches the combined frequencies of all nodes.
     pub(super) fn keep(&self, query: Query, now: Moment, counted: Statistics) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = locked(&self.0);
         if kept.len() >= QUERIES_MAX {
             kept.retain(|_, (since, _)| now < *since + USED_FOR);
         }

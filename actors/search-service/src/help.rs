@@ -1,7 +1,7 @@
 //! What the module adds to the dashboard, and to the help of the node's commands.
 
-use ringwork_node::declare;
-use ringwork_node::modules::{CommandHelp, DashboardView, ShownInHelp};
+use ringwork_server::declare;
+use ringwork_server::modules::{CommandHelp, DashboardView, ShownInHelp};
 
 const ONLY: &str = "search: --only index:NAME selects an index. Indexes and schemas are definitions.";
 

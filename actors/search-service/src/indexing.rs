@@ -8,16 +8,16 @@ mod follower;
 use super::sources::{AddedDocuments, Messages, Objects, Source};
 use attempt::Attempt;
 use follower::Follower;
+use ringwork_cluster::context::node_calls::Answer as NodeAnswer;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::codec;
 use ringwork_index::node_index::{IndexError, Notes};
 use ringwork_index::{NodeIndex, Reading};
-use ringwork_runtime::context::node_calls::Answer as NodeAnswer;
+use ringwork_platform::telemetry::Counter;
+use ringwork_platform::time::Moment;
 use ringwork_runtime::node::Node;
-use ringwork_runtime::platform::telemetry::Counter;
-use ringwork_runtime::platform::time::Moment;
 use ringwork_search::request::{
     Answer, DETAILED_SERVICE, Detailed, Details, Found, IndexStatus, Question, SERVICE, Search,
     SearchFailure, Statistics,

@@ -24,21 +24,26 @@ pub use searching::Searcher;
 #[doc(hidden)]
 pub use solr::flat::FlatPage;
 #[doc(hidden)]
-pub use {commands::files::read_file, solr::read_update};
+pub mod internal {
+    //! What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+
+    pub use crate::commands::files::read_file;
+    pub use crate::solr::read_update;
+}
 
 use actix_web::http::Method;
 use actix_web::web;
 use futures_util::future::LocalBoxFuture;
+use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_cluster::request::Service;
 use ringwork_core::module::item_module::OfItems;
-use ringwork_node::command::client::CliError;
-use ringwork_node::declare;
-use ringwork_node::front::{AppState, Http2Routes, Problem};
-use ringwork_node::modules::{Metric, Module, Modules, Needed, Permissions, Route};
-use ringwork_node::settings::{Engine, Settings};
-use ringwork_runtime::context::node_core::NodeCore;
+use ringwork_http::front::{AppState, Http2Routes, Problem};
 use ringwork_runtime::node::Node;
-use ringwork_runtime::request::Service;
 use ringwork_search::items::Documents;
+use ringwork_server::command::client::CliError;
+use ringwork_server::declare;
+use ringwork_server::modules::{Metric, Module, Modules, Needed, Permissions, Route};
+use ringwork_server::settings::{Engine, Settings};
 use settings::{SearchSettings, UpdateSettings};
 use std::path::Path;
 use std::sync::Arc;

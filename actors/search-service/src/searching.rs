@@ -4,13 +4,13 @@
 use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
 use futures_util::future::join_all;
+use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::Wire;
+use ringwork_platform::telemetry::Counter;
+use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
-use ringwork_runtime::platform::telemetry::Counter;
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::is_supported;
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::placement::{Plan, plan};
 use ringwork_search::request::{
@@ -409,16 +409,16 @@ pub(super) async fn refresh(core: &NodeCore, within: Duration) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringwork_runtime::context::metadata::change;
+    use ringwork_cluster::context::metadata::change;
+    use ringwork_platform::spawner::Placement;
     use ringwork_runtime::node::Node;
-    use ringwork_runtime::platform::spawner::Placement;
     use ringwork_search::directory::create_index;
     use ringwork_search::schema::DEFAULT_NAME;
 
     #[actix_rt::test]
     async fn waiting_for_an_index_is_no_slow_search() {
         // This node never builds the index.
-        let options = ringwork_node::server::trial_options(Placement::Here);
+        let options = ringwork_server::server::trial_options(Placement::Here);
         let node =
             Node::builder(options).service::<ringwork_chat::Chat>(Default::default()).start().await.unwrap();
         let created = change(node.core(), |metadata, at| {

@@ -1,7 +1,7 @@
 //! The settings of search. The comments appear in `config/reference.toml`.
 
-use ringwork_node::settings::{Kind, SettingsOfModule};
-use ringwork_node::{declare, section};
+use ringwork_server::settings::{Kind, SettingsOfModule};
+use ringwork_server::{declare, section};
 
 declare!(SettingsOfModule::of::<SearchSettings>());
 // `SearchSettings` is released, and cannot get a new field.

@@ -35,7 +35,7 @@ use output::{Entries, Output, entries};
 use parameters::Parameters;
 use render::{Format, PairsAs};
 use request::SolrRequest;
-use ringwork_node::front::{Problem, input};
+use ringwork_http::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::request::SearchFailure;
 use ringwork_search::value::shown;

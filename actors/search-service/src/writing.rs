@@ -3,10 +3,10 @@
 
 use super::SearchNode;
 use futures_util::{StreamExt, stream};
+use ringwork_cluster::request::{CallError, is_supported};
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_node::front::Problem;
-use ringwork_runtime::request::{CallError, is_supported};
+use ringwork_http::front::Problem;
 use ringwork_search::document::block::{PARENT, documents, is_block};
 use ringwork_search::document::edits::{Edits, NOT_NESTED};
 use ringwork_search::document::{Fields, id_of};

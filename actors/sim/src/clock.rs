@@ -1,6 +1,6 @@
 //! A node's clocks: the simulation's virtual time, and a wall clock that may be wrong and may jump.
 
-use ringwork_runtime::platform::time::{Moment, TimeSource};
+use ringwork_platform::time::{Moment, TimeSource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::time::Instant;

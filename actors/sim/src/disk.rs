@@ -2,14 +2,14 @@
 //! a real directory for the node's small files. Faults can slow the disk down, damage it, make it fail, or cause a
 //! panic in the vnode that reads it.
 
-mod damage;
+pub(crate) mod damage;
 
 #[doc(hidden)]
-pub use damage::JournalDamage;
+pub(crate) use damage::JournalDamage;
 
 use bytes::Bytes;
 use damage::Damage;
-use ringwork_core::module::store::integrity::{Integrity, Scrubbing};
+use ringwork_core::internal::integrity::{Integrity, Scrubbing};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, Visit, Write,

@@ -54,3 +54,9 @@ pub use workload::{Client, Workload, simulate, simulate_with};
 #[doc(hidden)]
 #[deprecated(note = "use final_check")]
 pub use final_check as last_look;
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::disk::damage::JournalDamage;
+}

@@ -10,18 +10,18 @@ use crate::network::{SimulatedNetwork, address_of};
 use crate::plan::Plan;
 use crate::service::{Service, ServiceClient};
 use crate::trace::Trace;
-use ringwork_core::module::store::integrity::SCRUB_BYTES_PER_SECOND;
+use ringwork_cluster::cluster::administration::Administration;
+use ringwork_cluster::context::handoff_monitor::HandoffSettings;
+use ringwork_cluster::context::repair_monitor::RepairSettings;
+use ringwork_core::internal::integrity::SCRUB_BYTES_PER_SECOND;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::RingSize;
-use ringwork_node::server::{trial_options, wait_for_members};
-use ringwork_runtime::cluster::administration::Administration;
-use ringwork_runtime::context::handoff_monitor::HandoffSettings;
-use ringwork_runtime::context::repair_monitor::RepairSettings;
-use ringwork_runtime::net::Transport;
+use ringwork_net::Transport;
+use ringwork_platform::randomness::Randomness;
+use ringwork_platform::spawner::Placement;
+use ringwork_platform::time::{Clock, TimeSource};
 use ringwork_runtime::node::{ClusterOptions, DataLocation, Ending, Node, NodeCore, NodeLimits, NodeOptions};
-use ringwork_runtime::platform::randomness::Randomness;
-use ringwork_runtime::platform::spawner::Placement;
-use ringwork_runtime::platform::time::{Clock, TimeSource};
+use ringwork_server::server::{trial_options, wait_for_members};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -224,7 +224,7 @@ impl Machine {
     pub fn lacks(&self) -> Option<String> {
         let core = self.core()?;
         let incomplete = core.ring.load().incomplete().clone();
-        let named = |line: ringwork_runtime::context::handoff_monitor::RepairLine| {
+        let named = |line: ringwork_cluster::context::handoff_monitor::RepairLine| {
             let from =
                 line.from.into_iter().map(|(source, node)| format!("{source:?} of {}", core.name_of(node)));
             format!("{:?} from {:?}", line.partition, from.collect::<Vec<_>>())

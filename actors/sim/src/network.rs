@@ -8,7 +8,7 @@
 
 use crate::trace::Trace;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::net::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport};
+use ringwork_net::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;

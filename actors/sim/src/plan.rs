@@ -3,7 +3,7 @@
 
 use crate::faults;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::storage::Durability;
+use ringwork_store::Durability;
 use std::time::Duration;
 
 /// The parameters of one run.

@@ -3,7 +3,7 @@
 
 use crate::faults::between;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::platform::spawner::simulate_shards;
+use ringwork_platform::spawner::simulate_shards;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;

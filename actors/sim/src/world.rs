@@ -11,10 +11,10 @@ use crate::network::{SimulatedNetwork, address_of};
 use crate::plan::Plan;
 use crate::service::Service;
 use crate::trace::Trace;
+use ringwork_cluster::cluster::administration::{Administration, Availability, Change, ClusterStatus};
 use ringwork_core::gossip::detector::Availability as Detected;
 use ringwork_core::module::testing::Draw;
 use ringwork_core::ring::KeyHash;
-use ringwork_runtime::cluster::administration::{Administration, Availability, Change, ClusterStatus};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -304,7 +304,7 @@ impl World {
     pub async fn administer<T: 'static>(
         &self,
         number: u8,
-        what: impl FnOnce(Arc<dyn Administration>) -> ringwork_runtime::cluster::administration::Answering<T>
+        what: impl FnOnce(Arc<dyn Administration>) -> ringwork_cluster::cluster::administration::Answering<T>
         + 'static,
     ) -> Result<T, String> {
         let machine = self.machine(number);
@@ -359,7 +359,7 @@ impl World {
             if !status.ring_ready {
                 return Some(self.waits(*number, &status.waiting_for, &expected));
             }
-            let not_up = |member: &&ringwork_runtime::cluster::administration::MemberStatus| {
+            let not_up = |member: &&ringwork_cluster::cluster::administration::MemberStatus| {
                 member.available != Availability::Up && member.status != "down"
             };
             if let Some(member) = status.members.iter().find(not_up) {

@@ -2,7 +2,7 @@
 
 use super::user_path;
 use awc::http::Method;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
 use serde_json::json;

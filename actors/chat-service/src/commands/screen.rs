@@ -1,5 +1,6 @@
 //! The screen of `ringwork chat open`: a line editor in the last row, with the messages above it.
 
+use ringwork_platform::locks::locked;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use rustyline::error::ReadlineError;
 use rustyline::{Cmd, ConditionalEventHandler, DefaultEditor, Event, EventContext, EventHandler};
@@ -7,7 +8,7 @@ use rustyline::{ExternalPrinter, KeyCode, KeyEvent, Modifiers, RepeatCount};
 use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write, stdin, stdout};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -169,7 +170,7 @@ fn edit_lines(
         pending.fetch_add(usize::from(!line.is_empty()), Ordering::Relaxed);
         let is_queued = line.is_empty() || lines.try_send(Ok(line)).is_ok();
         if held.is_holding.swap(false, Ordering::Relaxed) {
-            let mut messages = held.messages.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut messages = locked(&held.messages);
             let erase = rows.filter(|_| is_queued).map(|rows| format!("\x1b[{rows}A\x1b[J"));
             let _ = print(&(erase.unwrap_or_default() + &messages.take().unwrap_or_default()));
         }
@@ -192,7 +193,7 @@ fn rows_of(line: &str, columns: usize) -> Option<usize> {
 impl Write for &Screen {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(lines);
-        match &mut *self.held.messages.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *locked(&self.held.messages) {
             Some(held) => held.push_str(&text),
             // The printer fails if the editor has just ended.
             None => self.printer.borrow_mut().print(text.to_string()).or_else(|_| print(&text))?,

@@ -3,7 +3,7 @@
 
 use super::events::{Event, EventParser};
 use super::{TailArguments, message_line, user_path};
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeClient, explanation, json_line, query_string, write_line,
 };
 use serde_json::Value;

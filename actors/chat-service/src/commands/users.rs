@@ -3,7 +3,7 @@
 
 use super::UsersArguments;
 use bytes::BytesMut;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeClient, NodeStream, explanation, json_line, printable, query_string, write_line,
 };
 use serde_json::Value;

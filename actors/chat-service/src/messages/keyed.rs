@@ -6,13 +6,13 @@ use super::{
     Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, newest, read_page, reused_key, stored,
 };
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId, RESERVED_FOR};
+use ringwork_cluster::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
-use ringwork_node::front::{AppState, Problem};
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
+use ringwork_http::front::{AppState, Problem};
+use ringwork_platform::time::Moment;
 use std::time::Duration;
 
 /// The pause before a reserved key is read again. It doubles up to the maximum.

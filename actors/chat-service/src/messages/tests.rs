@@ -9,10 +9,10 @@ use actix_web::test::{TestRequest, call_service, init_service, read_body_json};
 use ringwork_chat::ChatConfig;
 use ringwork_core::clock::hybrid::Stamp;
 use ringwork_core::ids::{Boot, NodeId};
-use ringwork_node::front::admit;
-use ringwork_node::server::{app_state, trial_options};
+use ringwork_http::front::admit;
+use ringwork_platform::spawner::Placement;
 use ringwork_runtime::node::Node;
-use ringwork_runtime::platform::spawner::Placement;
+use ringwork_server::server::{app_state, trial_options};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -53,7 +53,7 @@ fn a_starting_node_serves_only_monitoring_routes() {
             .app_data(state.clone())
             .wrap(from_fn(admit))
             .configure(crate::routes)
-            .configure(ringwork_node::operate::routes);
+            .configure(ringwork_server::operate::routes);
         let app = init_service(app).await;
         let get = async |uri: &str| call_service(&app, TestRequest::with_uri(uri).to_request()).await;
         let early = get("/chat/users/anna/messages").await;
@@ -78,7 +78,7 @@ fn deleting_by_an_id_that_a_message_had_deletes_the_message_and_nothing_above_th
             .app_data(state.clone())
             .wrap(from_fn(admit))
             .configure(crate::routes)
-            .configure(ringwork_node::operate::routes);
+            .configure(ringwork_server::operate::routes);
         let app = init_service(app).await;
         // Both sides of a network partition accepted the same send, and another message falls between the two ids.
         let content = Content { text: "between".into(), from: None };

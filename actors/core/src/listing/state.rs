@@ -12,6 +12,10 @@
 //!
 //! The same happens to the parts of a node that is late, but only if other nodes can list all their keys.
 
+mod failure;
+
+pub use failure::CoverageFailure;
+
 use super::plan::{Holders, Part, Plan, plan};
 use crate::ids::{NodeId, Partition};
 use crate::limits::{
@@ -22,7 +26,6 @@ use crate::module::page::{Page, PageBounds};
 use crate::module::question::Row;
 use crate::ring::RingSize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::time::Duration;
 
 /// The time limit for one page.
@@ -46,8 +49,6 @@ const OVERLOADS_MAX: u8 = 5;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
 /// The maximum number of rows returned at a time.
 const BATCH_ROWS_MAX: usize = 500;
-/// The maximum number of partitions named in an error. Further ones are counted.
-const PARTITIONS_NAMED_MAX: usize = 8;
 
 /// The parameters of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,40 +106,6 @@ pub enum Step<R> {
     /// There are no further rows, and the list is incomplete.
     Failed(CoverageFailure),
 }
-
-/// Why a list is incomplete.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum CoverageFailure {
-    /// No available vnode can list the keys of these partitions.
-    Uncovered {
-        /// The partitions whose keys are missing.
-        partitions: Vec<Partition>,
-        /// The answer of the last vnode that was asked; `None` if there was none.
-        why: Option<String>,
-    },
-    /// The deadline has passed.
-    Deadline,
-}
-
-impl fmt::Display for CoverageFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Uncovered { partitions, why } => {
-                let named = partitions.iter().take(PARTITIONS_NAMED_MAX).map(Partition::to_string);
-                let named: Vec<String> = named.collect();
-                let more = partitions.len().saturating_sub(named.len());
-                write!(f, "no complete replica of partition {} can be asked", named.join(", "))?;
-                if more > 0 {
-                    write!(f, " (and of {more} more)")?;
-                }
-                why.as_ref().map_or(Ok(()), |why| write!(f, "; the last that was asked said: {why}"))
-            }
-            Self::Deadline => f.write_str("the list did not end within its time"),
-        }
-    }
-}
-
-impl std::error::Error for CoverageFailure {}
 
 /// Counters of a listing for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -30,8 +30,7 @@ const FAILING: u8 = b'x';
 /// The time limit of one attempt, unless an effect has its own.
 pub const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
 /// How long a claim lasts. After that, the attempt counts as lost.
-#[doc(hidden)]
-pub const CLAIM_LASTS_MS: u64 = 15_000;
+pub(crate) const CLAIM_LASTS_MS: u64 = 15_000;
 /// The pause after a claim that was not confirmed. If a rival has won, its attempt usually ends within it.
 const RELEASED_PAUSE_MS: u64 = 500;
 /// The pause after the first failure. It doubles with each further one, up to the maximum.

@@ -2,8 +2,7 @@
 //! of whole keyspaces. It decides what a storage engine has to guarantee and what each error means. It does not know
 //! any engine, nor when to commit or sync (the runtime's storage thread does).
 
-#[doc(hidden)]
-pub mod integrity;
+pub(crate) mod integrity;
 pub mod memory;
 
 use crate::ids::{Generation, Partition};

@@ -1,7 +1,7 @@
 //! What a cluster knows of replication: its links, how far they have got, whose items it accepts, and who runs jobs.
 //! These are entries of the metadata, in JSON. This module also decides when a link expires.
 
-use super::duty::Duty;
+use super::job_owner::JobOwner;
 use crate::cluster::metadata::{At, EntryRefusal, Metadata, Namespace, NamespaceName};
 use crate::ids::ClusterId;
 use crate::mutant::{Mutant, planted};
@@ -88,7 +88,7 @@ pub struct Directory {
     /// For the target and module of each removed link, when that would have expired.
     pub removed_expiry_ms: BTreeMap<(ClusterId, String), u64>,
     /// By module. A module without an entry runs its jobs here.
-    pub duties: BTreeMap<String, Duty>,
+    pub duties: BTreeMap<String, JobOwner>,
     /// The key of an entry that cannot be read. Nothing may then be sent, accepted or run.
     pub unreadable: Option<String>,
 }
@@ -200,7 +200,7 @@ impl Directory {
     }
 
     /// Keeps the greater of this duty and the stored one.
-    pub fn join_duty(&mut self, module: &str, duty: Duty) {
+    pub fn join_duty(&mut self, module: &str, duty: JobOwner) {
         let stored = self.duties.entry(module.to_owned()).or_insert(duty);
         *stored = duty.max(*stored);
     }

@@ -2,10 +2,10 @@
 //! not answer a ping. A pre-vote keeps one follower from deposing a leader that the others still have.
 
 use super::message::{Body, Fitness, Position, ReplicaId};
-use super::{Replica, Situation};
+use super::{Replica, ReplicaInput};
 use ringwork_core::ids::NodeId;
-use ringwork_core::module::testing::Draw;
-use ringwork_runtime::platform::time::Moment;
+use ringwork_core::internal::Draw;
+use ringwork_platform::time::Moment;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -62,9 +62,9 @@ impl Election {
         self.leader = Some((leader, node));
     }
 
-    pub(super) fn postpone(&mut self, situation: Situation) {
-        let pause = PAUSE * (1 << self.attempts.min(DOUBLINGS_MAX)) + situation.slack;
-        self.campaign_at = Some(situation.now + pause + pause * self.draw.below(100) as u32 / 100);
+    pub(super) fn postpone(&mut self, input: ReplicaInput) {
+        let pause = PAUSE * (1 << self.attempts.min(DOUBLINGS_MAX)) + input.slack;
+        self.campaign_at = Some(input.now + pause + pause * self.draw.below(100) as u32 / 100);
         self.pre_votes.clear();
     }
 }
@@ -96,11 +96,10 @@ impl Replica {
         }
     }
 
-    pub(super) fn watch_leader(&mut self, situation: Situation) {
+    pub(super) fn watch_leader(&mut self, input: ReplicaInput) {
         let Some((leader, node)) = self.election.leader else { return };
-        let is_silent =
-            self.election.pinged_at.is_some_and(|at| situation.now > at + PING_WITHIN + situation.slack);
-        if is_silent || !self.can_reach(leader, node, situation.reachable) {
+        let is_silent = self.election.pinged_at.is_some_and(|at| input.now > at + PING_WITHIN + input.slack);
+        if is_silent || !self.can_reach(leader, node, input.reachable) {
             self.election.forget_leader();
         }
     }
@@ -114,33 +113,33 @@ impl Replica {
         }
     }
 
-    pub(super) fn campaign_when_due(&mut self, situation: Situation) {
+    pub(super) fn campaign_when_due(&mut self, input: ReplicaInput) {
         if self.election.leader.is_some() || !self.config.is_voter(self.id()) {
             return;
         }
         let own = self.nodes[&self.id()];
-        let is_fit = situation.may_lead && situation.fitness == Fitness::Fit;
-        let before = situation.intended.iter().take_while(|node| **node != own || !is_fit);
-        let rank = before.filter(|node| situation.reachable.contains(node)).count() as u32;
-        if situation.now < *self.election.campaign_at.get_or_insert(situation.now + STAGGER * rank) {
+        let is_fit = input.may_lead && input.fitness == Fitness::Fit;
+        let before = input.intended.iter().take_while(|node| **node != own || !is_fit);
+        let rank = before.filter(|node| input.reachable.contains(node)).count() as u32;
+        if input.now < *self.election.campaign_at.get_or_insert(input.now + STAGGER * rank) {
             return;
         }
 
-        self.election.postpone(situation);
+        self.election.postpone(input);
         self.election.attempts = self.election.attempts.saturating_add(1);
         let last = self.last();
         self.ask_voters(|| Body::AskPreVote { last });
         self.election.pre_votes.insert(self.id());
-        self.count_pre_vote(self.id(), situation);
+        self.count_pre_vote(self.id(), input);
     }
 
     /// Answers a request for a pre-vote.
-    pub(super) fn consider(&mut self, from: ReplicaId, node: NodeId, last: Position, situation: Situation) {
+    pub(super) fn consider(&mut self, from: ReplicaId, node: NodeId, last: Position, input: ReplicaInput) {
         if self.election.leader.is_some_and(|(leader, _)| leader == from) {
             self.election.forget_leader();
         }
-        self.watch_leader(situation);
-        self.doubt(situation.now);
+        self.watch_leader(input);
+        self.doubt(input.now);
         self.probe(from);
         if self.leader().is_some() || last < self.last() {
             return;
@@ -149,28 +148,28 @@ impl Replica {
         // Of two that ask each other, one goes on. It is the same one each time, so it must not always be waited for.
         let yields = self.election.pre_votes.is_empty() || (last, from) > (self.last(), self.id());
         if yields && self.election.attempts <= DOUBLINGS_MAX {
-            self.election.postpone(situation);
+            self.election.postpone(input);
             self.election.attempts += 1;
         }
         self.send(from, node, Body::PreVote);
     }
 
-    pub(super) fn count_pre_vote(&mut self, from: ReplicaId, situation: Situation) {
+    pub(super) fn count_pre_vote(&mut self, from: ReplicaId, input: ReplicaInput) {
         if self.election.pre_votes.is_empty() {
             return;
         }
         self.election.pre_votes.insert(from);
         if self.config.has_majority(|id, _| self.election.pre_votes.contains(&id)) {
-            self.campaign(situation);
+            self.campaign(input);
         }
     }
 
-    pub(super) fn campaign(&mut self, situation: Situation) {
+    pub(super) fn campaign(&mut self, input: ReplicaInput) {
         if self.record.needs_copy {
             return;
         }
         self.raft.handle_election_timeout();
-        self.follow_library(situation);
+        self.follow_library(input);
 
         if self.raft.role().is_candidate() {
             let (term, last) = (self.term(), self.last());
@@ -184,14 +183,14 @@ impl Replica {
         node: NodeId,
         term: u64,
         last: Position,
-        situation: Situation,
+        input: ReplicaInput,
     ) {
         let request = noraft::Message::RequestVoteCall {
             from: from.into(),
             term: term.into(),
             last_position: last.into(),
         };
-        for reply in self.step(&request, situation).send_messages.into_values() {
+        for reply in self.step(&request, input).send_messages.into_values() {
             if let noraft::Message::RequestVoteReply { term, vote_granted, .. } = reply {
                 self.send(from, node, Body::Vote { term: term.get(), is_granted: vote_granted });
             }

@@ -1,12 +1,12 @@
 //! What a leader sends to each follower. One append is under way at a time, so entries gather while it is.
 
 use super::message::{Acknowledgement, Append, Body, Entry, Fitness, Message, Position, ReplicaId};
-use super::{Replica, Situation};
+use super::{Replica, ReplicaInput};
 use crate::mutant::{Mutant, planted};
 use ringwork_core::ids::NodeId;
 use ringwork_core::knobs;
 use ringwork_core::wire::blob::Blob;
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -89,11 +89,11 @@ impl Leading {
         self.followers.values().map(|follower| follower.matched).min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn has_follower_catching_up(&self, situation: Situation) -> bool {
+    pub(super) fn has_follower_catching_up(&self, input: ReplicaInput) -> bool {
         let least = self.matched_by_all();
         let answers = |follower: &Follower| {
             follower.fitness != Fitness::Full
-                && follower.heard_at.is_some_and(|at| situation.now < at + ANSWER_WITHIN)
+                && follower.heard_at.is_some_and(|at| input.now < at + ANSWER_WITHIN)
         };
         self.followers
             .values()
@@ -113,10 +113,10 @@ impl Replica {
         self.leading.as_ref()?.followers.get(&id)
     }
 
-    pub(super) fn answers(&self, id: ReplicaId, node: NodeId, situation: Situation) -> bool {
+    pub(super) fn answers(&self, id: ReplicaId, node: NodeId, input: ReplicaInput) -> bool {
         let silent_since = self.follower(id).and_then(|follower| follower.silent_since);
-        self.can_reach(id, node, situation.reachable)
-            && silent_since.is_none_or(|since| situation.now < since + ANSWER_WITHIN + situation.slack)
+        self.can_reach(id, node, input.reachable)
+            && silent_since.is_none_or(|since| input.now < since + ANSWER_WITHIN + input.slack)
     }
 
     /// Appends rows. Their commit also shows that this replica still led when it was called.
@@ -166,17 +166,17 @@ impl Replica {
 
     /// The followers whose disks are nearly full, if no majority is left without them. They then get all entries, so
     /// the leader has to refuse what needs room.
-    pub(crate) fn needed_full_followers(&self, situation: Situation) -> Vec<NodeId> {
+    pub(crate) fn needed_full_followers(&self, input: ReplicaInput) -> Vec<NodeId> {
         let mut followers = self.leading.iter().flat_map(|leading| leading.followers.values());
         if followers.all(|follower| follower.fitness != Fitness::Full)
-            || self.config.has_majority(|id, node| !self.is_full(id) && self.answers(id, node, situation))
+            || self.config.has_majority(|id, node| !self.is_full(id) && self.answers(id, node, input))
         {
             return Vec::new();
         }
         self.config.all().filter(|(id, _)| self.is_full(*id)).map(|(_, node)| node).collect()
     }
 
-    pub(super) fn count(&mut self, from: ReplicaId, acknowledgement: Acknowledgement, situation: Situation) {
+    pub(super) fn count(&mut self, from: ReplicaId, acknowledgement: Acknowledgement, input: ReplicaInput) {
         let Acknowledgement { term, sequence, last, may_lead } = acknowledgement;
         // A leader that commits its own removal may stop before the others know of it. They could then need its vote,
         // which it would refuse them for its longer log. So it leaves that commit to its successor.
@@ -186,7 +186,7 @@ impl Replica {
                 term: term.into(),
                 last_position: last.into(),
             };
-            self.step(&reply, situation);
+            self.step(&reply, input);
         }
 
         let is_current = term == self.term();
@@ -200,8 +200,8 @@ impl Replica {
         }
 
         follower.acknowledged_sequence = sequence;
-        follower.silent_since = (sequence < follower.sent_sequence).then_some(situation.now);
-        follower.heard_at = Some(situation.now);
+        follower.silent_since = (sequence < follower.sent_sequence).then_some(input.now);
+        follower.heard_at = Some(input.now);
         follower.may_lead = may_lead;
         follower.fitness = fitness;
         // If the logs differ there, the follower removes that entry, and names the one before it.
@@ -212,10 +212,10 @@ impl Replica {
         }
     }
 
-    pub(super) fn replicate(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) {
-        let needs_all = !self.needed_full_followers(situation).is_empty();
+    pub(super) fn replicate(&mut self, input: ReplicaInput, read: &dyn Fn(u64) -> Option<Blob>) {
+        let needs_all = !self.needed_full_followers(input).is_empty();
         let Some(mut leading) = self.leading.take() else { return };
-        let now = situation.now;
+        let now = input.now;
         let last = self.last().index;
         leading.followers.retain(|id, _| self.raft.config().contains((*id).into()));
 
@@ -227,14 +227,14 @@ impl Replica {
             let is_due = if is_spared {
                 now >= follower.sent_at + FULL_ASKED_EVERY
             } else if follower.silent_since.is_some() || follower.must_copy {
-                now >= follower.sent_at + RESEND_AFTER + situation.slack
+                now >= follower.sent_at + RESEND_AFTER + input.slack
             } else {
                 follower.matched < last
                     || follower.sent_sequence < leading.wanted_sequence
                     || follower.sent_commit < self.applied && now >= follower.sent_at + COMMIT_DELAY
             };
             let node = self.nodes[&id];
-            if !(is_due || follower.needs_probe) || !self.can_reach(id, node, situation.reachable) {
+            if !(is_due || follower.needs_probe) || !self.can_reach(id, node, input.reachable) {
                 continue;
             }
 

@@ -1,7 +1,7 @@
 //! The entries of a replica. The library knows their terms and members; their rows are here until they are applied.
 
 use super::message::{Append, Config, Entry, Members, Position, ReplicaId};
-use super::{Replica, Situation};
+use super::{Replica, ReplicaInput};
 use noraft::{ClusterConfig, Log, LogEntries, LogEntry};
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::knobs;
@@ -135,7 +135,7 @@ impl Replica {
         self.output.needs_sync = true;
     }
 
-    pub(super) fn append(&mut self, from: ReplicaId, mut append: Append, situation: Situation) {
+    pub(super) fn append(&mut self, from: ReplicaId, mut append: Append, input: ReplicaInput) {
         if self.record.needs_copy {
             append = Append { previous: self.last(), entries: Vec::new(), commit: 0, ..append };
         }
@@ -147,7 +147,7 @@ impl Replica {
         let (term, commit_index) = (append.term.into(), append.commit.into());
         self.step(
             &noraft::Message::AppendEntriesCall { from: from.into(), term, commit_index, entries },
-            situation,
+            input,
         );
         if self.leading.is_some() {
             return tracing::error!(
@@ -194,13 +194,13 @@ impl Replica {
     }
 
     /// Records what has been applied, and trims the log behind it.
-    pub(super) fn checkpoint(&mut self, situation: Situation) {
+    pub(super) fn checkpoint(&mut self, input: ReplicaInput) {
         let base = self.record.base.index;
         let mut needed_after = self.applied;
         if let Some(leading) = &self.leading {
             needed_after = leading.matched_by_all().min(self.applied);
-            let times = if leading.has_follower_catching_up(situation) { CATCHING_UP_TIMES } else { 1 };
-            let mut excess = self.payloads.bytes.saturating_sub(situation.log_bytes_max * times);
+            let times = if leading.has_follower_catching_up(input) { CATCHING_UP_TIMES } else { 1 };
+            let mut excess = self.payloads.bytes.saturating_sub(input.log_bytes_max * times);
             let is_excess = |bytes: &&usize| {
                 let before = excess;
                 excess = excess.saturating_sub(**bytes);
@@ -218,7 +218,7 @@ impl Replica {
 
         // New rows need the entries that were applied while they were copied.
         let waits_for_rows =
-            situation.has_damaged_rows && self.payloads.bytes < situation.log_bytes_max * CATCHING_UP_TIMES;
+            input.has_damaged_rows && self.payloads.bytes < input.log_bytes_max * CATCHING_UP_TIMES;
         let trim = if waits_for_rows { base } else { self.trim.min(self.applied_durably) };
         let trim = trim.clamp(base, base + TRIMMED_AT_A_TIME_MAX);
         let is_large = self.payloads.bytes > CHECKPOINT_BYTES;

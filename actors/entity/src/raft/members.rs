@@ -3,9 +3,9 @@
 
 use super::leading::RESEND_AFTER;
 use super::message::{Body, Config, Members, ReplicaId};
-use super::{Replica, Situation};
+use super::{Replica, ReplicaInput};
 use ringwork_core::ids::NodeId;
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::time::Moment;
 use std::time::Duration;
 
 /// A follower that lacks no more entries has caught up.
@@ -37,9 +37,9 @@ impl Replica {
         !self.config.new_voters.is_empty() && !self.config.new_voters.contains_key(&self.id())
     }
 
-    fn has_caught_up(&self, id: ReplicaId, node: NodeId, situation: Situation) -> bool {
+    fn has_caught_up(&self, id: ReplicaId, node: NodeId, input: ReplicaInput) -> bool {
         let matched = self.follower(id).map_or(0, |follower| follower.matched);
-        matched > 0 && matched + LAG_MAX >= self.last().index && self.answers(id, node, situation)
+        matched > 0 && matched + LAG_MAX >= self.last().index && self.answers(id, node, input)
     }
 
     pub(super) fn note_accepted(&mut self, id: ReplicaId, node: NodeId) {
@@ -48,16 +48,16 @@ impl Replica {
         }
     }
 
-    pub(super) fn change_members(&mut self, situation: Situation) {
+    pub(super) fn change_members(&mut self, input: ReplicaInput) {
         let may_change = self.may_serve() && !self.is_passing_on() && self.config.new_voters.is_empty();
-        if self.is_placed(situation.intended) || !may_change || !self.is_config_committed() {
+        if self.is_placed(input.intended) || !may_change || !self.is_config_committed() {
             return;
         }
 
         let mut staying = Members::from([(self.id(), self.nodes[&self.id()])]);
         let mut learners = Members::new();
         let mut lacking = Vec::new();
-        for &node in situation.intended {
+        for &node in input.intended {
             let accepted = self.leading.as_mut().and_then(|leading| leading.accepted.remove(&node));
             let learner = self
                 .on_node(&self.config.learners, node)
@@ -68,22 +68,22 @@ impl Replica {
                 (None, None) => lacking.push(node),
             }
         }
-        self.invite(&lacking, situation.now);
+        self.invite(&lacking, input.now);
 
         let voters = self.config.voters.clone();
         if learners != self.config.learners {
-            return self.propose_config(Config { voters, new_voters: Members::new(), learners }, situation);
+            return self.propose_config(Config { voters, new_voters: Members::new(), learners }, input);
         }
 
         let are_ready =
-            lacking.is_empty() && learners.iter().all(|(id, node)| self.has_caught_up(*id, *node, situation));
+            lacking.is_empty() && learners.iter().all(|(id, node)| self.has_caught_up(*id, *node, input));
         staying.append(&mut learners);
         let joint = Config { voters, new_voters: staying, learners };
         if are_ready
             && joint.new_voters != joint.voters
-            && joint.has_majority(|id, node| self.answers(id, node, situation))
+            && joint.has_majority(|id, node| self.answers(id, node, input))
         {
-            self.propose_config(joint, situation);
+            self.propose_config(joint, input);
         }
     }
 
@@ -94,11 +94,11 @@ impl Replica {
         }
     }
 
-    fn propose_config(&mut self, config: Config, situation: Situation) {
+    fn propose_config(&mut self, config: Config, input: ReplicaInput) {
         let config = self.numbered(&config);
         let position = self.raft.propose_config(config);
         debug_assert!(!position.is_invalid(), "one change at a time");
-        self.follow_library(situation);
+        self.follow_library(input);
     }
 
     /// Whether a successor has been chosen. New calls wait for it.
@@ -107,30 +107,29 @@ impl Replica {
     }
 
     /// Whether another voter could lead, now or when it has caught up.
-    pub(crate) fn could_pass_on(&self, situation: Situation) -> bool {
+    pub(crate) fn could_pass_on(&self, input: ReplicaInput) -> bool {
         let could_lead = |(id, node): (&ReplicaId, &NodeId)| {
-            self.follower(*id).is_some_and(|follower| follower.may_lead)
-                && self.answers(*id, *node, situation)
+            self.follower(*id).is_some_and(|follower| follower.may_lead) && self.answers(*id, *node, input)
         };
         self.config.voters.iter().any(could_lead)
     }
 
-    pub(super) fn choose_successor(&mut self, situation: Situation, is_busy: bool) {
+    pub(super) fn choose_successor(&mut self, input: ReplicaInput, is_busy: bool) {
         let own = self.nodes[&self.id()];
-        let must_go = !situation.may_lead || self.is_being_removed();
+        let must_go = !input.may_lead || self.is_being_removed();
 
         // The intended nodes before this one come first. Later ones only follow a leader that is less fit, or must go.
         let voters =
             if self.config.new_voters.is_empty() { &self.config.voters } else { &self.config.new_voters };
-        let rank = situation.intended.iter().take_while(|node| **node != own).count();
-        let candidates = situation.intended.iter().chain(voters.values().filter(|_| must_go)).enumerate();
+        let rank = input.intended.iter().take_while(|node| **node != own).count();
+        let candidates = input.intended.iter().chain(voters.values().filter(|_| must_go)).enumerate();
         let candidates = candidates.filter_map(|(place, node)| {
             let id = self.on_node(voters, *node)?;
             // Until all members tell their fitness, a follower that is only slow or full says that it may not lead.
-            let takes_any = situation.has_damaged_rows && !situation.may_tell_fitness;
+            let takes_any = input.has_damaged_rows && !input.may_tell_fitness;
             let follower = self.follower(id).filter(|follower| follower.may_lead || takes_any)?;
-            let is_better = (follower.fitness, place) < (situation.fitness, rank);
-            ((must_go || is_better) && self.has_caught_up(id, *node, situation)).then_some((
+            let is_better = (follower.fitness, place) < (input.fitness, rank);
+            ((must_go || is_better) && self.has_caught_up(id, *node, input)).then_some((
                 !follower.may_lead,
                 follower.fitness,
                 place,
@@ -139,12 +138,12 @@ impl Replica {
         });
         let best = candidates.min();
         let successor = best.map(|(.., id)| id);
-        let is_less_fit = best.is_some_and(|(_, fitness, ..)| fitness < situation.fitness);
-        let is_urgent = must_go || is_less_fit || !situation.intended.contains(&own);
+        let is_less_fit = best.is_some_and(|(_, fitness, ..)| fitness < input.fitness);
+        let is_urgent = must_go || is_less_fit || !input.intended.contains(&own);
 
         let Some(leading) = &mut self.leading else { return };
-        let now = situation.now;
-        if leading.successor.take_if(|(_, since)| now > *since + PASS_ON_WITHIN + situation.slack).is_some() {
+        let now = input.now;
+        if leading.successor.take_if(|(_, since)| now > *since + PASS_ON_WITHIN + input.slack).is_some() {
             leading.since = now;
         }
         let is_due = now >= leading.since + if is_urgent { LEAVE_AFTER } else { BALANCE_AFTER };

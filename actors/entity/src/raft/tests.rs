@@ -2,7 +2,7 @@
 
 use super::message::Fitness;
 use super::trial::{Group, node};
-use ringwork_core::module::testing::Draw;
+use ringwork_core::internal::Draw;
 
 const SEEDS: u64 = 100;
 

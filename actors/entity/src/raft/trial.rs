@@ -1,11 +1,11 @@
-//! A group of replicas without I/O, for tests and for the fuzzer. It runs their rounds as a host does, lets a sequence
+//! A group of replicas without I/O, for tests and for the fuzzer. It runs their rounds as a worker does, lets a sequence
 //! of bytes choose the faults, and asserts Raft's guarantees after each step.
 
 // A violation is a panic here.
 #![allow(clippy::unwrap_used)]
 
 use super::message::{Body, Entry, Fitness, Members, Message, Record, ReplicaId};
-use super::{Replica, Situation, Ticket};
+use super::{Replica, ReplicaInput, Ticket};
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
@@ -121,13 +121,13 @@ impl Group {
     fn with<T>(
         &mut self,
         at: usize,
-        step: impl FnOnce(&mut Replica, Situation, &mut Disk) -> T,
+        step: impl FnOnce(&mut Replica, ReplicaInput, &mut Disk) -> T,
     ) -> Option<T> {
         let is_near =
             |other: &usize| *other == at || !self.members[at].is_cut_off && !self.members[*other].is_cut_off;
         let reachable = Vec::from_iter((0..NODES).filter(is_near).map(node));
         let member = &mut self.members[at];
-        let situation = Situation {
+        let input = ReplicaInput {
             now: self.now,
             slack: Duration::ZERO,
             reachable: &reachable,
@@ -138,7 +138,7 @@ impl Group {
             may_tell_fitness: true,
             log_bytes_max: LOG_BYTES_MAX,
         };
-        Some(step(member.replica.as_mut()?, situation, &mut member.disk))
+        Some(step(member.replica.as_mut()?, input, &mut member.disk))
     }
 
     fn send(&mut self, from: usize, messages: Vec<(NodeId, Message)>) {
@@ -159,7 +159,7 @@ impl Group {
         }
 
         if self.members[at].replica.as_ref().is_some_and(|it| is_invitation || it.id() == message.to) {
-            self.with(at, |replica, situation, _| replica.receive(node(from), message, situation));
+            self.with(at, |replica, input, _| replica.receive(node(from), message, input));
         } else if !matches!(message.body, Body::Gone) {
             self.send(
                 at,
@@ -183,13 +183,13 @@ impl Group {
 
     /// With `loses_power`, the node only sends what may leave before the round is stored.
     fn round(&mut self, at: usize, loses_power: bool) {
-        let output = self.with(at, |replica, situation, disk| {
+        let output = self.with(at, |replica, input, disk| {
             while let Some(rows) = replica.take_committed() {
                 disk.rows.insert(replica.applied, codec::decode(&rows).unwrap_or(0));
             }
-            replica.tick(situation, false);
-            replica.pass_on(true, situation.now);
-            replica.end_round(situation, &|index| disk.read(index))
+            replica.tick(input, false);
+            replica.pass_on(true, input.now);
+            replica.end_round(input, &|index| disk.read(index))
         });
         let Some(output) = output else { return };
         self.send(at, output.send_now);
@@ -266,13 +266,13 @@ impl Group {
         };
 
         let rows = source.disk.rows.clone();
-        let is_installed = self.with(at, |replica, situation, disk| {
-            let is_installed = situation.has_damaged_rows
+        let is_installed = self.with(at, |replica, input, disk| {
+            let is_installed = input.has_damaged_rows
                 && replica.replace_rows(base, Generation(0), &|index| disk.read(index))
                 || replica.install(base, config, Generation(0));
             if is_installed {
                 disk.rows = rows;
-                replica.doubt(situation.now);
+                replica.doubt(input.now);
             }
             is_installed
         });
@@ -306,8 +306,8 @@ impl Group {
     pub(super) fn reconnect(&mut self, at: usize) {
         self.members[at].is_cut_off = false;
         for other in (0..NODES).filter(|other| *other != at) {
-            self.with(other, |replica, situation, _| replica.reconnected(node(at), situation.now));
-            self.with(at, |replica, situation, _| replica.reconnected(node(other), situation.now));
+            self.with(other, |replica, input, _| replica.reconnected(node(at), input.now));
+            self.with(at, |replica, input, _| replica.reconnected(node(other), input.now));
         }
     }
 
@@ -369,7 +369,7 @@ impl Group {
                 53..56 => self.reconnect(at),
                 56 => self.round(at, true),
                 57 => self.deliver(place).into_iter().for_each(|to| self.round(to, true)),
-                58 => _ = self.with(at, |replica, situation, _| replica.doubt(situation.now)),
+                58 => _ = self.with(at, |replica, input, _| replica.doubt(input.now)),
                 59 => {
                     self.intended =
                         (0..3).map(|rank| node((at + rank * (1 + detail / NODES % 4)) % NODES)).collect()

@@ -2,7 +2,7 @@
 
 use super::{bucket_path, keys};
 use awc::http::Method;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, percent_encode, printable, write_line,
 };
 use serde_json::{Map, Value, json};

@@ -2,7 +2,7 @@
 
 use super::{ALONE, DEGRADED, ObjectArguments, done, note_degraded};
 use awc::http::Method;
-use ringwork_node::command::client::{CliError, json_line, write_line};
+use ringwork_server::command::client::{CliError, json_line, write_line};
 use serde_json::{Value, json};
 use std::io::Write;
 

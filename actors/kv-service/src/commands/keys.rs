@@ -2,7 +2,9 @@
 
 use super::{KeysArguments, bucket_path};
 use bytes::{Buf, BytesMut};
-use ringwork_node::command::client::{CliError, explanation, json_line, printable, query_string, write_line};
+use ringwork_server::command::client::{
+    CliError, explanation, json_line, printable, query_string, write_line,
+};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;

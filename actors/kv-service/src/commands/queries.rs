@@ -3,10 +3,10 @@
 use super::{GRACE, bucket_path};
 use awc::http::Method;
 use ringwork_kv::mapreduce::JOB_BYTES_MAX;
-use ringwork_node::command::client::{
+use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
 };
-use ringwork_node::command::source;
+use ringwork_server::command::source;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;

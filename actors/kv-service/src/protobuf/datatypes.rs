@@ -6,9 +6,9 @@ use crate::permissions::Action;
 use crate::service::Riak;
 use crate::store::{Fetched, KvFailure, UpdateRequest};
 use bytes::Bytes;
+use ringwork_http::front::access::Caller;
 use ringwork_kv::datatype::{Change, Field, FieldType, Update, Value};
 use ringwork_kv::{Blob, Conflicts, DEFAULT_TYPE, Datatype, Object, Quorums};
-use ringwork_node::front::access::Caller;
 
 /// In the order of their numbers, from 1.
 const DATATYPES: [Datatype; 5] =

@@ -5,9 +5,9 @@ use crate::store::{BucketsFailure, ChangeFailure, JobFailure, KvFailure};
 use actix_web::http::StatusCode;
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::Problem;
+use ringwork_http::front::session::Outcome;
 use ringwork_kv::{ConditionFailure, ContextError, DirectoryError, KvInputError, PutRefusal};
-use ringwork_node::front::Problem;
-use ringwork_node::front::session::Outcome;
 
 /// Why a request has no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]

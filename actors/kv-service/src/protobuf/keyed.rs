@@ -4,10 +4,10 @@
 use super::request::{self, Request};
 use super::{BUFFER_BYTES, Connection, Failure, Frame, HEAD_BYTES, datatypes, objects};
 use crate::service::Riak;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::budget::Reserved;
-use ringwork_node::front::session::{Admitted, Outcome};
-use ringwork_runtime::request::in_key_order;
+use ringwork_cluster::request::in_key_order;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::budget::Reserved;
+use ringwork_http::front::session::{Admitted, Outcome};
 use std::io;
 
 /// The numbers are the codes of the answers.

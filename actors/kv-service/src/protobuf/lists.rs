@@ -9,11 +9,11 @@ use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX, WHOLE_BYTES_MAX, has_own_term
 use crate::store::Paging;
 use bytes::Bytes;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::budget::Reserved;
 use ringwork_kv::ObjectName;
 use ringwork_kv::index::IndexQuery;
 use ringwork_kv::mapreduce::{Job, binary};
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::budget::Reserved;
 
 /// The memory of an element of a list besides its bytes.
 const ELEMENT_BYTES: usize = 64;

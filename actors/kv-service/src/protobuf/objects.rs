@@ -6,11 +6,11 @@ use crate::permissions::Action;
 use crate::service::Riak;
 use crate::store::{KvFailure, PutRequest};
 use bytes::Bytes;
+use ringwork_http::front::access::Caller;
 use ringwork_kv::{
     Blob, ConditionFailure, Conditions, Content, IndexEntry, Link, Object, PutRefusal, Quorums, Sibling,
     SyncOnWrite, Tags,
 };
-use ringwork_node::front::access::Caller;
 
 pub(super) fn content_of(sent: messages::Content) -> Result<Content, Failure> {
     if sent.deleted == Some(true) {

@@ -7,9 +7,9 @@ use crate::store::{KvFailure, Request, WITHIN_DEFAULT};
 use bytes::Bytes;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::routing::quorum::Count;
+use ringwork_http::front::access::Caller;
 use ringwork_kv::limits::check_type;
 use ringwork_kv::{BucketProps, DEFAULT_TYPE, ObjectName, Quorums, context};
-use ringwork_node::front::access::Caller;
 use std::time::Duration;
 
 pub(super) const ONE: u32 = u32::MAX - 1;

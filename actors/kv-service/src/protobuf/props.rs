@@ -7,10 +7,10 @@ use crate::service::Riak;
 use crate::store::AskedProps;
 use bytes::Bytes;
 use ringwork_core::routing::quorum::Count;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::audit;
+use ringwork_http::percent::encode;
 use ringwork_kv::BucketProps;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::audit;
-use ringwork_node::percent::encode;
 use serde_json::{Value, json};
 
 /// The values of `repl`, in the order of their numbers.

@@ -5,10 +5,10 @@ use super::{Failure, messages};
 use crate::search::Search;
 use crate::service::Riak;
 use bytes::Bytes;
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::audit;
-use ringwork_node::modules::Needed;
-use ringwork_node::percent::encode;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::audit;
+use ringwork_http::percent::encode;
+use ringwork_server::modules::Needed;
 use serde_json::json;
 
 /// Checks the permission on an index or a schema, or on all of them.

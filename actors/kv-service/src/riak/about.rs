@@ -9,9 +9,9 @@ use crate::service::RIAK_VERSION;
 use actix_web::http::header::LINK;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::gossip::detector::Availability;
-use ringwork_node::front::access;
-use ringwork_node::security::permission::Needed;
-use ringwork_runtime::platform::process;
+use ringwork_http::front::access;
+use ringwork_http::security::permission::Needed;
+use ringwork_platform::process;
 use serde_json::{Map, Value, json};
 
 /// Resources by the names that clients look for.

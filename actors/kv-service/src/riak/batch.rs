@@ -10,14 +10,14 @@ use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::access::Caller;
+use ringwork_http::front::budget::Reserved;
+use ringwork_http::front::problem::quoted;
+use ringwork_http::front::{Problem, batch, input};
 use ringwork_kv::{
     Blob, Conditions, Content, DEFAULT_TYPE, ObjectName, OperationKey, Quorums, Tags, context,
 };
-use ringwork_node::front::access::Caller;
-use ringwork_node::front::budget::Reserved;
-use ringwork_node::front::problem::quoted;
-use ringwork_node::front::{Problem, batch, input};
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

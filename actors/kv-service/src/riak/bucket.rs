@@ -7,9 +7,9 @@ use super::{DOCUMENT_BYTES_MAX, Riak, json, list};
 use crate::store::AskedProps;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
+use ringwork_http::front::access::Caller;
 use ringwork_kv::DEFAULT_TYPE;
 use ringwork_kv::props::change::read_document;
-use ringwork_node::front::access::Caller;
 
 pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault> {
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;

@@ -10,8 +10,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::problem::{OUTCOME, Problem, quoted};
 use ringwork_kv::{ConditionFailure, ContextError, DirectoryError, KvInputError, PutRefusal};
-use ringwork_node::front::problem::{OUTCOME, Problem, quoted};
 
 /// Whether a failed write may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,8 +7,8 @@ use super::stream::{self, Pieces, Whole};
 use crate::store::RunningJob;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_http::front::access::Caller;
 use ringwork_kv::mapreduce::{JOB_BYTES_MAX, Job};
-use ringwork_node::front::access::Caller;
 
 impl Pieces for RunningJob {
     async fn next(&mut self) -> Result<Option<String>, Fault> {

@@ -11,7 +11,7 @@ use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX};
 use crate::store::{Buckets, Keys};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_node::percent;
+use ringwork_http::percent;
 use serde_json::{Value, json};
 
 /// A running listing.

@@ -13,8 +13,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
+use ringwork_http::front::input;
 use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, Tags};
-use ringwork_node::front::input;
 use std::str::FromStr;
 
 /// Log filters name the program, not this crate.
@@ -115,12 +115,15 @@ pub(super) async fn put(
     let key = key.unwrap_or_else(|| riak.store.new_key(once.as_deref()));
     let asked = ObjectRequest::of(riak, request, bucket, &key)?;
     let wanted = asked.request()?;
+
     if asked.parameters.is("asis")? {
         return Err(Fault::bad_request("asis is not supported: a put always makes a new version"));
     }
     let return_object = asked.parameters.is("returnbody")?;
     let accept = Accept::of(request.headers());
     let headers = request.headers();
+
+    // An import sends the metadata that headers cannot carry before the value.
     let described = value::description_bytes(headers)?;
     let (mut body, _room) = riak.body(request, payload, riak.object_bytes_max + described).await?;
     let description = body.split_to(described.min(body.len()));
@@ -128,10 +131,13 @@ pub(super) async fn put(
     if described > 0 {
         portable::describe(&mut content, &description).map_err(Fault::bad_request)?;
     }
+
+    // Checked before the write, so that a refusal means that nothing is stored.
     riak.check_value(&asked.name, &asked.props, &content)?;
     if return_object && !accept.admits(&content.content_type) {
         return Err(Fault::not_acceptable(&content.content_type));
     }
+
     // A generated key has no causal context.
     let seen = if is_new { None } else { value::seen(headers, &asked.name)? };
     let conditions = value::conditions(headers, &asked.name, riak.now_ms())?;
@@ -139,6 +145,7 @@ pub(super) async fn put(
     let once = once.as_deref().map(OperationKey::of);
     let done =
         riak.store.put_with_key(&wanted, put, once).await.map_err(|failure| Fault::of(failure, asked.n()))?;
+
     let many = Some(done.stored.siblings).filter(|_| done.stored.many_siblings);
     let answer = |mut shown: ResponseParts| {
         if let Some(siblings) = many {
@@ -150,6 +157,7 @@ pub(super) async fn put(
         }
         send(riak, shown).map(|response| marked_alone(response, done.alone))
     };
+
     if let Some(object) = done.stored.object.filter(|_| return_object) {
         let shown = View { object: &object, name: &asked.name, bucket }.show(&accept, None);
         let shown = shown.map(|mut shown| {
@@ -164,6 +172,7 @@ pub(super) async fn put(
             Err(_) => tracing::debug!(target: LOG_TARGET, "what was written cannot be shown in the answer"),
         }
     }
+
     answer(ResponseParts {
         status: StatusCode::NO_CONTENT,
         headers: Vec::new(),

@@ -1,12 +1,12 @@
 //! Parses the paths of Riak's routes, in both of its URL schemes, and builds paths for links. A `+` in a path means a
 //! space, because Riak's clients encode it that way. The caller checks the method.
 
-pub(super) use ringwork_node::percent::encode;
+pub(super) use ringwork_http::percent::encode;
 
 use super::fault::Fault;
+use ringwork_http::front::problem::quoted;
+use ringwork_http::percent;
 use ringwork_kv::DEFAULT_TYPE;
-use ringwork_node::front::problem::quoted;
-use ringwork_node::percent;
 
 /// The URL scheme of a request, which the response uses too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,9 +10,9 @@ use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
 use memchr::memmem;
 use ringwork_core::ring::KeyHash;
+use ringwork_http::percent;
 use ringwork_kv::content::DEFAULT_CONTENT_TYPE;
 use ringwork_kv::{Content, IndexTerm, Object, ObjectName, Sibling, context};
-use ringwork_node::percent;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -8,7 +8,7 @@ use actix_web::web::Bytes;
 use actix_web::{HttpResponse, web};
 use futures_util::stream::unfold;
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_node::front::budget::Reserved;
+use ringwork_http::front::budget::Reserved;
 use serde_json::json;
 use std::convert::Infallible;
 use tokio::sync::mpsc;

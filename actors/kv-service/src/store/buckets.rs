@@ -2,13 +2,14 @@
 //! cluster metadata spreads them to every member.
 
 use super::KvStore;
+use ringwork_cluster::cluster::administration::AdministrationRefusal;
+use ringwork_cluster::context::metadata;
 use ringwork_core::cluster::metadata::{At, Metadata, Stage};
 use ringwork_core::ids::NodeId;
 use ringwork_kv::{BucketProps, DirectoryError, directory};
-use ringwork_runtime::cluster::administration::AdministrationRefusal;
-use ringwork_runtime::context::metadata;
+use ringwork_platform::locks::locked;
 use serde_json::{Map, Value};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Properties as parsed from a client's document by [`ringwork_kv::props::change::read_document`].
 pub type AskedProps = Map<String, Value>;
@@ -47,12 +48,12 @@ impl KvStore {
         let changed = metadata::change(&self.calls.core().node, move |metadata, at| {
             change(metadata, at).map_err(|error| {
                 let refusal = AdministrationRefusal::new("bad-properties", error.to_string());
-                *error_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                *locked(&error_slot) = Some(error);
                 refusal
             })
         })
         .await;
-        match (changed, wrong.lock().unwrap_or_else(PoisonError::into_inner).take()) {
+        match (changed, locked(&wrong).take()) {
             (Ok(_), _) => Ok(()),
             (Err(_), Some(wrong)) => Err(ChangeFailure::Directory(wrong)),
             (Err(refusal), None) => Err(ChangeFailure::Node(refusal)),

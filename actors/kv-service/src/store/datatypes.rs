@@ -7,13 +7,13 @@ use super::{
     Blob, Conditions, Datatype, KvCommand, KvFailure, KvReply, KvStore, Object, Operation, OperationKey,
     Outcome, Put, PutDone, PutRefusal, PutReply, Request, Write, uncertain,
 };
+use ringwork_cluster::request::Degraded;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::MEMBER_LOOKUPS;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::Degraded;
+use ringwork_platform::time::Moment;
 use std::collections::BTreeSet;
 
 /// The result of reading a data type.

@@ -4,8 +4,8 @@
 use super::index::{IndexMatch, IndexQuery};
 use super::{Kv, KvFailure, KvInputError, KvStore};
 use futures_util::StreamExt;
+use ringwork_cluster::request::Listing;
 use ringwork_core::listing::state::CoverageFailure;
-use ringwork_runtime::request::Listing;
 use std::time::Duration;
 
 /// Which of the entries of a query are returned. By default all are.

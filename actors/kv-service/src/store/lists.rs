@@ -3,11 +3,11 @@
 
 use super::{Conflicts, Kv, KvList, KvRow, KvStore, directory};
 use futures_util::StreamExt;
+use ringwork_cluster::request::Listing;
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::name::last_of_bucket;
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::Listing;
+use ringwork_platform::time::Moment;
 use std::time::Duration;
 
 /// Maximum number of keys of one bucket that a bucket listing skips one by one. It then restarts after the bucket,

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use ringwork_core::ids::NodeId;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::wire::{Wire, codec};
-use ringwork_runtime::platform::time::Moment;
+use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::cell::RefCell;

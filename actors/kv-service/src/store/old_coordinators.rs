@@ -2,9 +2,9 @@
 //! value, and asks further replicas if that one is late. An upgraded replica makes up for both.
 
 use super::{Conflicts, Kv, KvCommand, KvReply, KvStore, PutReply, Request};
+use ringwork_cluster::partition::messages::VnodeAnswer;
+use ringwork_cluster::request::Service;
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_runtime::partition::messages::VnodeAnswer;
-use ringwork_runtime::request::Service;
 use std::time::Duration;
 
 /// The time limit for the read after an update.

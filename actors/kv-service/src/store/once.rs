@@ -7,6 +7,7 @@ use super::{
     Kv, KvCommand, KvFailure, KvItem, KvReply, KvStore, Object, ObjectName, Operation, OperationKey, Outcome,
     Outline, PutDone, Request, Stored, outcome, unexpected_reply,
 };
+use ringwork_cluster::request::{Degraded, KeyRequest, Objections, Runner, WriteResult, is_supported};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
@@ -15,8 +16,7 @@ use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::coordination::moving;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
-use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Degraded, KeyRequest, Objections, Runner, WriteResult, is_supported};
+use ringwork_platform::time::Moment;
 use std::time::Duration;
 
 /// How often a request claims its key. After each conflict it pauses for up to twice as long as before.

@@ -4,9 +4,10 @@
 use super::{KvFailure, ObjectName};
 use ringwork_core::routing::preflist::PreflistEntry;
 use ringwork_core::routing::quorum::QuorumOptions;
+use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 /// The replica that has done an update, and the quorum that must confirm it.
 pub(super) type Route = (PreflistEntry, QuorumOptions);
@@ -48,7 +49,7 @@ impl<R: PartialEq> Resends<R> {
     }
 
     fn turns_of(&self, name: &ObjectName) -> Arc<Turns<R>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = locked(&self.0);
         all.retain(|_, turns| turns.strong_count() > 0);
 
         let known = all.get(name.bytes()).and_then(Weak::upgrade);

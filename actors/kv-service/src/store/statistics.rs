@@ -2,12 +2,13 @@
 
 use hdrhistogram::Histogram;
 use ringwork_kv::{Conflicts, Object};
+use ringwork_platform::locks::locked;
+use ringwork_platform::telemetry::Counter;
+use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
-use ringwork_runtime::platform::telemetry::Counter;
-use ringwork_runtime::platform::time::Moment;
 use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 /// The last minute is kept in this many slices, so that it moves in small steps.
 const SLICES: usize = 6;
@@ -15,10 +16,6 @@ const SLICE_SECONDS: u64 = 10;
 
 /// The statistics of the nodes in this process. All handles to one node's store count together.
 static OF_NODES: Mutex<Vec<(Weak<NodeCore>, Arc<Statistics>)>> = Mutex::new(Vec::new());
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Events that each have `N` figures.
 #[derive(Default)]

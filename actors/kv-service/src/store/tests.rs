@@ -3,13 +3,13 @@
 use super::lists::PASSED_OVER_MAX;
 use super::*;
 use ringwork_core::routing::quorum::Count;
+use ringwork_platform::spawner::Placement;
 use ringwork_runtime::node::Node;
-use ringwork_runtime::platform::spawner::Placement;
 use std::collections::BTreeSet;
 
 fn on_a_node<F: Future<Output = ()>>(config: KvConfig, body: impl FnOnce(KvStore) -> F) {
     actix_rt::System::new().block_on(async {
-        let options = ringwork_node::server::trial_options(Placement::Here);
+        let options = ringwork_server::server::trial_options(Placement::Here);
         let node = Node::builder(options).service::<Kv>(config).start().await.unwrap();
         body(KvStore::new(node.service::<Kv>().unwrap())).await;
         node.stop(Duration::from_secs(5)).await.unwrap();

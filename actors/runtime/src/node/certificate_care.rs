@@ -1,10 +1,10 @@
 //! Maintains the certificates of a running node: reads them again when the files change, replaces connections that do
 //! not use them yet, and warns before they expire. This module only decides when.
 
-use crate::context::node_core::NodeCore;
-use crate::net::Network;
-use crate::net::certificates::{AUTHORITY_FILE, Certificates, HTTPS_CERTIFICATE_FILE};
-use crate::platform::spawner::spawn;
+use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_net::Network;
+use ringwork_net::certificates::{AUTHORITY_FILE, Certificates, HTTPS_CERTIFICATE_FILE};
+use ringwork_platform::spawner::spawn;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! consistent in itself, but its files have other inodes. So the file `place` contains its own inode number and
 //! creation time. This module decides what counts as the same file; the start decides what follows from a copy.
 
-use crate::platform::files::{FileError, NumberFile, io_error};
+use ringwork_platform::files::{FileError, NumberFile, io_error};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -1,15 +1,15 @@
 //! What a start does about damage. A member sets it aside, and goes on. A node without other copies refuses to start,
 //! unless its operator accepts the loss.
 
-use crate::cluster::metadata_manager::file::keep_origin;
-use crate::cluster::ring_manager::file as ring_file;
-use crate::context::metadata::Origin;
-use crate::platform::files::{self, FileError, io_error};
-use crate::storage::engine::kept;
+use ringwork_cluster::cluster::metadata_manager::file::keep_origin;
+use ringwork_cluster::cluster::ring_manager::file as ring_file;
+use ringwork_cluster::context::metadata::Origin;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::wire::Kind;
+use ringwork_platform::files::{self, FileError, io_error};
+use ringwork_store::engine::kept;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -55,7 +55,7 @@ impl DamagedFile {
     fn of(path: PathBuf, kind: Kind) -> Option<Self> {
         let cause = match files::read_versions(&path, kind, u16::MAX, |_, _| Ok(())) {
             Err(FileError::Damaged { reason, .. }) => reason.to_string(),
-            Err(FileError::Io { source, .. }) if crate::storage::engine::is_damage(&source) => {
+            Err(FileError::Io { source, .. }) if ringwork_store::engine::is_damage(&source) => {
                 source.to_string()
             }
             _ => return None,

@@ -3,8 +3,8 @@
 //! noticing, such as a new kind of row beside existing ones. A file or row whose own format changes has its own
 //! version.
 
-use crate::platform::files::{self, FileError};
 use ringwork_core::wire::Kind;
+use ringwork_platform::files::{self, FileError};
 use std::path::Path;
 
 /// The layout that this release writes. Version 2 has added Raft groups, 3 the journals `*.wal`, and 4 has moved the

@@ -1,7 +1,7 @@
 //! How a program says what its effects do.
 
 use super::NodeBuilder;
-use crate::context::modules::{AnswerFailure, HostedEffect, RunEffect};
+use ringwork_cluster::context::modules::{AnswerFailure, HostedEffect, RunEffect};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries;
 use ringwork_core::module::outbox::{ATTEMPTS_MAX, Action, Effect, Outgoing};

@@ -1,11 +1,11 @@
 //! Opens the Raft groups of entities when a node starts.
 
-use crate::context::groups::{GroupsBuilder, GroupsStart};
-use crate::storage::groups::is_of_groups;
-use crate::storage::start_error::StartError;
+use ringwork_cluster::context::entity_hooks::{EntityBuilder, GroupsStart};
+use ringwork_store::groups::is_of_groups;
+use ringwork_store::start_error::StartError;
 use std::sync::Arc;
 
-pub(super) fn open(builder: Option<Box<dyn GroupsBuilder>>, start: GroupsStart) -> Result<(), StartError> {
+pub(super) fn open(builder: Option<Box<dyn EntityBuilder>>, start: GroupsStart) -> Result<(), StartError> {
     let node = start.node.clone();
     let Some(builder) = builder else {
         // It could leave the cluster with replicas that the groups need, and its backups would lack them.
@@ -15,6 +15,6 @@ pub(super) fn open(builder: Option<Box<dyn GroupsBuilder>>, start: GroupsStart) 
         return if has_groups { Err(StartError::Module(why.to_owned())) } else { Ok(()) };
     };
 
-    node.modules.groups.store(Some(Arc::new(builder.open(start).map_err(StartError::Module)?)));
+    node.modules.entity_hooks.store(Some(Arc::new(builder.open(start).map_err(StartError::Module)?)));
     Ok(())
 }

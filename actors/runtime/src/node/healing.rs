@@ -2,14 +2,14 @@
 //! rebuilt from the other replicas. What can still be read is merged in first, because it may be the last copy.
 
 use super::damage;
-use crate::context::node_core::{Ending, NodeCore};
-use crate::partition::hosted::Services;
-use crate::partition::switch;
-use crate::platform::spawner::spawn;
-use crate::platform::time::Moment;
-use crate::storage::groups::is_of_groups;
+use ringwork_cluster::context::node_core::{Ending, NodeCore};
+use ringwork_cluster::partition::hosted::Services;
+use ringwork_cluster::partition::switch;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::KeyspaceId;
+use ringwork_platform::spawner::spawn;
+use ringwork_platform::time::Moment;
+use ringwork_store::groups::is_of_groups;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -140,8 +140,8 @@ impl Healer {
 /// Stores that a keyspace cannot be trusted. Returns false if its owner replaces it without a salvage.
 async fn distrust(node: &Arc<NodeCore>, services: &Services, keyspace: &KeyspaceId) -> Result<bool, String> {
     if is_of_groups(keyspace) {
-        let Some(groups) = node.groups() else { return Ok(false) };
-        return groups.set_aside(keyspace.clone()).await;
+        let Some(hooks) = node.entity_hooks() else { return Ok(false) };
+        return hooks.health.clone().set_aside(keyspace.clone()).await;
     }
 
     let places: Vec<(Partition, Option<Generation>)> = match keyspace {

@@ -2,15 +2,15 @@
 //! files missing, and that no boot number is used twice. It does not know the other files of the directory.
 
 use crate::node::options::NodeOptions;
-use crate::platform::files::{self, FileError};
-use crate::platform::randomness::Randomness;
-use crate::storage::incarnation::{boot_write, kept_boot};
-use crate::storage::start_error::StartError;
 use ringwork_core::cluster::membership::{Member, Status};
 use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::limits::BOOTS_MAX;
 use ringwork_core::module::store::{Store, StoreError};
 use ringwork_core::wire::Kind;
+use ringwork_platform::files::{self, FileError};
+use ringwork_platform::randomness::Randomness;
+use ringwork_store::incarnation::{boot_write, kept_boot};
+use ringwork_store::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::path::Path;

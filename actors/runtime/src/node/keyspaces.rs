@@ -1,11 +1,11 @@
 //! Work of a start on the keyspaces of vnodes, before any vnode runs: it creates those that will be needed, and finds
 //! existing ones that hold hinted data. This module does not decide which node holds a partition.
 
-use crate::context::node_core::NodeCore;
-use crate::partition::vnode_master::has_no_rows;
-use crate::storage::groups::is_of_groups;
+use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_cluster::partition::vnode_master::has_no_rows;
 use ringwork_core::module::store::{KeyspaceId, StoreError};
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_store::groups::vnode_keyspaces;
 
 /// How many keyspaces of a service a start creates: enough for a default ring. A node that holds more partitions gets
 /// the others when they are needed, because each keyspace takes memory even if it is empty.
@@ -17,14 +17,12 @@ pub(super) fn mark_hinted(core: &NodeCore) -> Result<(), StoreError> {
         return Ok(());
     }
     let view = core.ring.load();
-    for keyspace in core.store.keyspaces()? {
-        if let KeyspaceId::Vnode { partition, generation, .. } = &keyspace
-            && !is_of_groups(&keyspace)
-            && !core.generations.is_inbound(*partition, *generation)
-            && view.state().holder(*partition) != Some(core.id)
+    for (keyspace, partition, generation) in vnode_keyspaces(core.store.keyspaces()?) {
+        if !core.generations.is_inbound(partition, generation)
+            && view.state().holder(partition) != Some(core.id)
             && !has_no_rows(core, &keyspace)
         {
-            core.strays.mark(*partition);
+            core.strays.mark(partition);
         }
     }
     Ok(())

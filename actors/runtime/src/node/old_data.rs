@@ -5,19 +5,20 @@
 //! - If the node has missed deletions that are forgotten by now ([`Uptime`]), it ends. The message that shows this is
 //!   the first one on each connection, so the node has not exchanged any data by then.
 
-use crate::context::node_core::{Ending, NodeCore, RingNotice};
-use crate::net::{Channel, families};
-use crate::platform::files::{self, FileError};
+use ringwork_cluster::context::node_core::{Ending, NodeCore, RingNotice};
 use ringwork_core::cluster::uptime::{Retention, Uptime};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Kind, codec};
+use ringwork_net::{Channel, families};
+use ringwork_platform::files::{self, FileError};
+use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 const FILE_VERSION: u16 = 1;
@@ -81,7 +82,7 @@ impl OldDataCheck {
     }
 
     fn known(&self) -> MutexGuard<'_, ClusterProgress> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.known)
     }
 
     fn retention(&self) -> Retention {

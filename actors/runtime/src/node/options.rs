@@ -1,17 +1,17 @@
 //! Options of a node, as plain values. This module decides nothing.
 
-use crate::context::handoff_monitor::{HandoffSettings, TransferPriority};
-use crate::context::node_core::NodeLimits;
-use crate::context::repair_monitor::RepairSettings;
-use crate::net::Transport;
 use crate::node::NodeBuilder;
-use crate::platform::randomness::Randomness;
-use crate::platform::spawner::Placement;
-use crate::platform::time::Clock;
-use crate::storage::{Durability, QueueLimits};
+use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriority};
+use ringwork_cluster::context::node_core::NodeLimits;
+use ringwork_cluster::context::repair_monitor::RepairSettings;
 use ringwork_core::module::store::Store;
 use ringwork_core::ring::RingSize;
 use ringwork_core::routing::quorum::QuorumDefaults;
+use ringwork_net::Transport;
+use ringwork_platform::randomness::Randomness;
+use ringwork_platform::spawner::Placement;
+use ringwork_platform::time::Clock;
+use ringwork_store::{Durability, QueueLimits};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -2,8 +2,8 @@
 //! of its partitions from the other replicas. This module decides which files must exist for that and which must not,
 //! and makes the next start a rebuild too if this one is interrupted. It does not know what is fetched from which node.
 
-use crate::platform::files::io_error;
-use crate::storage::start_error::StartError;
+use ringwork_platform::files::io_error;
+use ringwork_store::start_error::StartError;
 use std::fs::{self, File};
 use std::path::Path;
 

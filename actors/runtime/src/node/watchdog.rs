@@ -5,12 +5,12 @@
 //! next start finds that file, the kernel has probably killed the node for it, and the report counts for a day.
 
 use super::Node;
-use crate::context::node_core::{Ending, NodeCore};
-use crate::context::quarantine::{self, NOTICE_WITHIN, Notice, SlowCall};
-use crate::platform::marks::{self, Patience, Slot};
-use crate::platform::process::{memory_limit_bytes, resident_bytes};
-use crate::platform::spawner::start_thread;
-use ringwork_core::module::quarantine::{NamedCall, Report};
+use ringwork_cluster::context::node_core::{Ending, NodeCore};
+use ringwork_cluster::context::quarantine::{self, NOTICE_WITHIN, Notice, SlowCall};
+use ringwork_core::internal::quarantine::{NamedCall, Report};
+use ringwork_platform::marks::{self, Patience, Slot};
+use ringwork_platform::process::{memory_limit_bytes, resident_bytes};
+use ringwork_platform::spawner::start_thread;
 use ringwork_signals::Crashes;
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -3,33 +3,36 @@
 //! mailboxes.
 
 use super::old_data::OldDataCheck;
-use crate::cluster::claimant;
-use crate::cluster::founding;
-use crate::cluster::gossip_agent::{AgentMessage, GossipAgent};
-use crate::cluster::introduction;
-use crate::cluster::joining;
-use crate::cluster::metadata_manager::{MetadataGossip, MetadataManager};
-use crate::cluster::ring_manager::{OwnershipNotice, RingManager, RingMessage};
-use crate::context::node_calls::Sent;
-use crate::context::node_core::{Ending, HandoffNotice, NodeCore};
-use crate::net::families;
-use crate::net::{
-    Channel, Incoming, LocalHello, MemberCheck, NetworkHandler, Responder, Sender, TransferStream,
-};
-use crate::partition::hosted::{HostedService, Services};
-use crate::partition::relay;
-use crate::partition::remote::{RootsAsked, TreesAsked, decode_head, decode_page_head, refuse, refuse_page};
-use crate::platform::post::Postbox;
-use crate::platform::spawner::spawn;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use ringwork_cluster::cluster::claimant;
+use ringwork_cluster::cluster::founding;
+use ringwork_cluster::cluster::gossip_agent::{AgentMessage, GossipAgent};
+use ringwork_cluster::cluster::introduction;
+use ringwork_cluster::cluster::joining;
+use ringwork_cluster::cluster::metadata_manager::{MetadataGossip, MetadataManager};
+use ringwork_cluster::cluster::ring_manager::{OwnershipNotice, RingManager, RingMessage};
+use ringwork_cluster::context::node_calls::Sent;
+use ringwork_cluster::context::node_core::{Ending, HandoffNotice, NodeCore};
+use ringwork_cluster::partition::hosted::{HostedService, Services};
+use ringwork_cluster::partition::relay;
+use ringwork_cluster::partition::remote::{
+    RootsAsked, TreesAsked, decode_head, decode_page_head, refuse, refuse_page,
+};
 use ringwork_core::cluster::membership::Status;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::codec;
+use ringwork_net::families;
+use ringwork_net::{
+    Channel, Incoming, LocalHello, MemberCheck, NetworkHandler, Responder, Sender, TransferStream,
+};
+use ringwork_platform::locks::locked;
+use ringwork_platform::post::Postbox;
+use ringwork_platform::spawner::spawn;
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 /// Time limit for a request that carries no deadline.
@@ -123,7 +126,7 @@ impl Wiring {
     fn traced_vnode_request(&self, incoming: &Incoming, respond: Responder) {
         let Some((id, body)) = incoming.body.split_first_chunk() else { return };
         let id = ringwork_core::ids::RequestId(u64::from_be_bytes(*id));
-        crate::platform::trace::within(Some(id), || self.vnode_request(body, respond));
+        ringwork_platform::trace::within(Some(id), || self.vnode_request(body, respond));
     }
 
     fn vnode_request(&self, body: &[u8], respond: Responder) {
@@ -202,7 +205,7 @@ impl Wiring {
         let Incoming { family, version, .. } = *incoming;
         self.node.telemetry.requests_unreadable.increment();
 
-        let mut logged = self.unknown_versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = locked(&self.unknown_versions);
         if logged.len() < UNKNOWN_VERSIONS_LOGGED_MAX && logged.insert((from.node, family, version)) {
             tracing::warn!(
                 from = %from.name, family, version,
@@ -298,8 +301,8 @@ impl NetworkHandler for Wiring {
             (families::ROOTS, Some(respond)) if !from.guest => self.roots_request(&incoming, respond),
             (families::MODULE, Some(respond)) if !from.guest => self.node_call(&incoming, respond),
             (families::GROUPS, respond) if !from.guest => {
-                if let Some(groups) = self.node.groups() {
-                    groups.serve(from.node, incoming.body, respond);
+                if let Some(hooks) = self.node.entity_hooks() {
+                    hooks.messages.clone().serve(from.node, incoming.body, respond);
                 }
             }
             (_, Some(respond)) => self.control_request(from, &incoming, respond),
@@ -332,8 +335,8 @@ impl NetworkHandler for Wiring {
         self.node.old_data.alone.store(false, Ordering::Relaxed);
         if channel == Channel::Control {
             self.tell_agent(AgentMessage::Connected(node));
-        } else if let Some(groups) = self.node.groups() {
-            groups.connected(node);
+        } else if let Some(hooks) = self.node.entity_hooks() {
+            hooks.messages.connected(node);
         }
     }
 

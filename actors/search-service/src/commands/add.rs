@@ -3,7 +3,7 @@
 use super::files::{Part, Syntax, open};
 use super::{AddArguments, change, checked, warning_in};
 use awc::http::Method;
-use ringwork_node::command::client::{CliError, percent_encode};
+use ringwork_server::command::client::{CliError, percent_encode};
 use std::io::{IsTerminal, Write};
 
 /// A batch ends with the document that reaches one of these.

@@ -4,8 +4,8 @@ use crate::solr::{Dialect, Rows, declared_encoding, separator_of};
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use quick_xml::events::Event;
-use ringwork_node::command::client::printable;
-use ringwork_node::command::source::{STANDARD_INPUT, standard_input};
+use ringwork_server::command::client::printable;
+use ringwork_server::command::source::{STANDARD_INPUT, standard_input};
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use super::encoding::decoded;
 use super::{Allowance, FileError, FileText, epub, open_document, open_xml};
-use ringwork_node::percent;
+use ringwork_http::percent;
 use ringwork_search::value::shown;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};

@@ -159,7 +159,7 @@ fn limit_memory(_: &Child) {}
 mod tests {
     use super::*;
     use flate2::{Compression, bufread::ZlibEncoder};
-    use ringwork_runtime::platform::time::Clock;
+    use ringwork_platform::time::Clock;
     use std::time::Duration;
 
     fn stream(objects: &[u8]) -> Vec<u8> {

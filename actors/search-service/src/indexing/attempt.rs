@@ -2,10 +2,11 @@
 //! A search that needs more begins again on the background pool.
 
 use ringwork_index::TimeIsOver;
-use ringwork_runtime::platform::time::{Clock, Moment};
-use ringwork_runtime::platform::yielding::Yielding;
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::{Clock, Moment};
+use ringwork_platform::yielding::Yielding;
 use rustix::time::{ClockId, clock_gettime};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The CPU time of a first attempt. Most searches need less. Waiting for the processor does not count: on a busy
@@ -52,7 +53,7 @@ impl Attempt {
         let yielding = Mutex::new(Yielding::new(self.clock.clone(), waits_max));
         Arc::new(move || {
             // The node's clock comes first: it costs no system call, and keeps a simulation repeatable.
-            let now = yielding.lock().unwrap_or_else(PoisonError::into_inner).look();
+            let now = locked(&yielding).look();
             now >= ends
                 || now >= begun + FIRST_CPU_TIME && cpu_ends.is_some_and(|ends| thread_cpu_time() >= ends)
         })

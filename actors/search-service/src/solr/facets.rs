@@ -9,7 +9,7 @@ use super::output::{Entries, Output, entries};
 use super::request::{Labelled, SolrRequest};
 use super::{Parameters, bad, table};
 use ranges::Ranges;
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::request::{Details, Found, Search};
 use ringwork_search::value::shown;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::bad;
 use super::output::{Entries, Output};
 use super::request::SolrRequest;
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
 use ringwork_search::document::{Fields, VERSION, values_of, version_of, with_copies};
 use ringwork_search::items::key;

@@ -5,7 +5,7 @@ use super::field_list::{FieldList, fields_of, id_of, stored};
 use super::output::{Entries, Output, Page, entries};
 use super::request::SolrRequest;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::limits::{ANSWER_BYTES_MAX, RESULTS_MAX};
 
 const TOGETHER_MAX: usize = 8;

@@ -1,7 +1,7 @@
 //! The parameters of a request: from its URL, its form, and the JSON that Solr takes in their place.
 
 use super::bad;
-use ringwork_node::front::{Problem, input};
+use ringwork_http::front::{Problem, input};
 use ringwork_search::value::{shown, text_of};
 use serde_json::Value as Json;
 

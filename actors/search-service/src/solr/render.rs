@@ -4,7 +4,7 @@ use super::output::{Entries, Output, Page};
 use super::{Parameters, bad, javabin};
 use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::value::shown;
 use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
 use std::io;

@@ -3,8 +3,8 @@
 use super::{Parameters, bad, directory_problem, problem};
 use crate::SearchNode;
 use crate::directory::Index;
-use ringwork_node::front::Problem;
-use ringwork_runtime::platform::time::Moment;
+use ringwork_http::front::Problem;
+use ringwork_platform::time::Moment;
 use ringwork_search::query::local::{Local, references};
 use ringwork_search::request::{Details, Found, Search};
 use ringwork_search::schema::{Field, Schema};

@@ -9,7 +9,7 @@ use crate::schema_text::{compacted, element};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
 use actix_web::web::Payload;
-use ringwork_node::front::{Problem, input};
+use ringwork_http::front::{Problem, input};
 use ringwork_search::directory::{self, DirectoryError};
 use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::Edit;

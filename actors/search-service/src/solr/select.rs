@@ -6,7 +6,7 @@ use super::facets::Counting;
 use super::field_list::{FieldList, fields_of, id_of};
 use super::output::{Entries, Output, Page, entries};
 use super::request::SolrRequest;
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::limits::{CLAUSES_MAX, RESULTS_MAX};
 use ringwork_search::order::{CURSOR_START, cursor, cursor_after, parse};
 use ringwork_search::request::{Details, EXPLANATION, Highlight, Hit, Search};

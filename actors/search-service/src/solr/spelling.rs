@@ -10,7 +10,7 @@ use super::output::{Entries, Output, entries};
 use super::request::SolrRequest;
 use super::{Parameters, bad, select};
 use ranking::{CANDIDATES_MAX, Combinations, Suggestion, best};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::request::{Details, Search, Words};
 use ringwork_search::schema::Kind;
 use ringwork_search::value::shown;

@@ -3,7 +3,7 @@
 
 use super::parameters::truth;
 use super::{Parameters, bad};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::request::matches;
 use ringwork_search::value::shown;
 

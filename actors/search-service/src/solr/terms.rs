@@ -3,7 +3,7 @@
 use super::bad;
 use super::output::{Entries, Output, entries};
 use super::request::SolrRequest;
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::request::{Details, Search, Words};
 use std::collections::BTreeMap;
 

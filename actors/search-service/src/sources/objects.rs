@@ -6,9 +6,9 @@ use crate::directory;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::Dot;
 use ringwork_core::routing::quorum::QuorumDefaults;
+use ringwork_http::front::numbers::with_all_digits;
 use ringwork_kv::directory::{bucket_props, search_indexes};
 use ringwork_kv::{BucketProps, Content, Kv, KvItem, Object, ObjectName, datatype, vtag};
-use ringwork_node::front::numbers::with_all_digits;
 use ringwork_search::extract::extract;
 use serde_json::{Map, Value, json};
 use siphasher::sip::SipHasher13;
@@ -74,7 +74,7 @@ impl Source for Objects {
             let mut id = format!("1*{}", place.join("*"));
             // Names that are not UTF-8 can look the same. Jobs need the exact one.
             if id.contains(char::REPLACEMENT_CHARACTER) {
-                id = format!("{id}*{}", ringwork_node::percent::encode(key));
+                id = format!("{id}*{}", ringwork_http::percent::encode(key));
             }
             for (name, value) in ["_yz_rt", "_yz_rb", "_yz_rk"].into_iter().zip(&place) {
                 add(name, value.clone());

@@ -2,7 +2,7 @@
 //! makes of such a journal is decided by the same rule as on a real disk.
 
 use bytes::Bytes;
-use ringwork_core::module::store::integrity::Continuity;
+use ringwork_core::internal::integrity::Continuity;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Tree, TreeSlot, Write};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

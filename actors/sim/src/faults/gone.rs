@@ -5,7 +5,7 @@ use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::MachineEvent;
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::cluster::administration::Change;
+use ringwork_cluster::cluster::administration::Change;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use ringwork_runtime::cluster::administration::Change;
+use ringwork_cluster::cluster::administration::Change;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 

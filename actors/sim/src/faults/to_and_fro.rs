@@ -5,8 +5,8 @@ use super::{Evidence, Fault, Happening, Kind, between};
 use crate::faults::membership::{spare, take_in};
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::cluster::administration::Change;
-use ringwork_runtime::context::handoff_monitor::Direction;
+use ringwork_cluster::cluster::administration::Change;
+use ringwork_cluster::context::handoff_monitor::Direction;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use super::complete_reads_see_all::lacks;
 use super::{Invariant, Promise};
 use crate::history::{NewlyEnded, Outcome, Record};
 use crate::world::World;
-use ringwork_runtime::net::Channel;
+use ringwork_net::Channel;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use super::{Invariant, Promise};
 use crate::final_check::End;
 use crate::world::World;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store};
-use ringwork_runtime::storage::groups::is_of_groups;
+use ringwork_store::groups::is_of_groups;
 
 #[derive(Default)]
 struct FallbackDataHome;

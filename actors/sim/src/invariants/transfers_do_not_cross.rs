@@ -6,7 +6,7 @@ use super::{Invariant, Promise};
 use crate::world::World;
 use ringwork_core::ids::Partition;
 use ringwork_core::handoff::Kind;
-use ringwork_runtime::context::handoff_monitor::Direction;
+use ringwork_cluster::context::handoff_monitor::Direction;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

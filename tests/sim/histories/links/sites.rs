@@ -9,10 +9,10 @@ use ringwork_core::module::item_module::OfItems;
 use ringwork_core::module::testing::Draw;
 use ringwork_core::replication::directory::{Endpoint, Link};
 use ringwork_runtime::cluster::administration::AdministrationRefusal;
-use ringwork_runtime::node::{Node, NodeBuilder};
-use ringwork_runtime::replication::{
+use ringwork_runtime::internal::replication::{
     Goal, Incoming, LinkHost, LinkKind, Obstacle, Post, Render, Replication,
 };
+use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_sim::plan::Plan;
 use ringwork_sim::service::{Clients, Later};
 use ringwork_sim::workload::service_with;
@@ -95,7 +95,7 @@ impl LinkHost for Host {
     }
 
     fn renderings(&self, _: &str, metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
-        ringwork_kv::directory::rules_for_siblings(metadata)
+        ringwork_kv::internal::rules_for_siblings(metadata)
     }
 
     fn obstacle_in(&self, error: &str) -> Obstacle {

@@ -41,13 +41,14 @@ pub const MEMBER_LOOKUPS: &str = "member-lookups";
 #[doc(hidden)]
 pub const REPLICATION: &str = "replication";
 
-/// Replicas of entities compare checksums, and tell their leader about a full or slow disk.
-#[doc(hidden)]
-pub const DISK_HEALTH: &str = "disk-health";
+/// Features whose names are public only under [`crate::internal`].
+pub(crate) mod later {
+    /// Replicas of entities compare checksums, and tell their leader about a full or slow disk.
+    pub const DISK_HEALTH: &str = "disk-health";
 
-/// The target of a link gives receipts, and learns how complete it is.
-#[doc(hidden)]
-pub const LINK_CHECKS: &str = "link-checks";
+    /// The target of a link gives receipts, and learns how complete it is.
+    pub const LINK_CHECKS: &str = "link-checks";
+}
 
 /// The features that the target of a link needs if its source has them.
 #[doc(hidden)]
@@ -76,7 +77,7 @@ pub fn own() -> BTreeSet<String> {
     FEATURES
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
-        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, DISK_HEALTH, LINK_CHECKS])
+        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
         .map(|name| (*name).to_owned())
         .collect()
 }

@@ -1,34 +1,34 @@
 //! The first phases of a start: they open the data directory, and find out what the last run may have lost.
 
-use crate::cluster::metadata_manager;
-use crate::cluster::ring_manager::file::{RingFile, load_or_create};
-use crate::context::metadata::Origin;
 use crate::node::copied::DirectoryIdentity;
 use crate::node::damage::{self, DamagedFile};
 use crate::node::identity::{Identity, Life, count_boot, identify, lock, machine_boot, own_member};
 use crate::node::old_data::Position;
 use crate::node::{DataLocation, NodeOptions, directory, rebuild};
-use crate::platform::files::NumberFile;
-use crate::platform::telemetry::Telemetry;
-use crate::platform::time::HybridClock;
-use crate::storage::engine::disk::{DiskOptions, DiskStore, Findings, VERIFIED_AT_START_BYTES_MAX};
-use crate::storage::engine::rescue::{JournalRescue, with_rescue};
-use crate::storage::generations::{Generations, Loss, renew_nonces};
-use crate::storage::in_memory::WithMemory;
-use crate::storage::incarnation::forget_incarnations;
-use crate::storage::start_error::StartError;
-use crate::storage::unverified::Unverified;
-use crate::storage::{
-    Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
-};
+use ringwork_cluster::cluster::metadata_manager;
+use ringwork_cluster::cluster::ring_manager::file::{RingFile, load_or_create};
+use ringwork_cluster::context::metadata::Origin;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::{Boot, ClusterId};
-use ringwork_core::module::store::integrity::Integrity;
+use ringwork_core::internal::integrity::Integrity;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{KeyspaceId, Store};
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_platform::files::NumberFile;
+use ringwork_platform::telemetry::Telemetry;
+use ringwork_platform::time::HybridClock;
+use ringwork_store::engine::disk::{DiskOptions, DiskStore, Findings, VERIFIED_AT_START_BYTES_MAX};
+use ringwork_store::engine::rescue::{JournalRescue, with_rescue};
+use ringwork_store::generations::{Generations, Loss, renew_nonces};
+use ringwork_store::in_memory::WithMemory;
+use ringwork_store::incarnation::forget_incarnations;
+use ringwork_store::start_error::StartError;
+use ringwork_store::unverified::Unverified;
+use ringwork_store::{
+    Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
+};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -4,8 +4,8 @@ use super::*;
 use ringwork_chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::preflist::RingView;
+use ringwork_platform::spawner::Placement;
 use ringwork_runtime::node::Node;
-use ringwork_runtime::platform::spawner::Placement;
 use ringwork_search::schema::DEFAULT_XML;
 use std::cell::Cell;
 
@@ -56,7 +56,7 @@ async fn send(calls: &Service<Chat>, first: u64) {
 
 /// A follower that has read the first page of the vnode with the messages, and that vnode's partition.
 async fn interrupted(indexes: &'static [&'static str]) -> (Node, Follower<Slow>, Partition) {
-    let mut options = ringwork_node::server::trial_options(Placement::Here);
+    let mut options = ringwork_server::server::trial_options(Placement::Here);
     options.quorum.n_val = 1;
     let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await.unwrap();
     let calls = node.service::<Chat>().unwrap();

@@ -5,7 +5,7 @@ use super::super::request::SolrRequest;
 use super::super::{Parameters, bad};
 use super::values::compare;
 use super::{Batch, escaped};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::schema::{Field, Kind};
 use ringwork_search::value::{date_in, date_text, double, long, shown};
 

@@ -6,7 +6,7 @@ use super::super::parameters::truth;
 use super::super::request::{Labelled, SolrRequest};
 use super::values::{compare, number};
 use super::{Batch, escaped};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::schema::{Field, Kind};
 use ringwork_search::value::shown;
 

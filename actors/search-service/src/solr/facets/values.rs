@@ -4,7 +4,7 @@ use super::super::output::Output;
 use super::super::request::SolrRequest;
 use super::super::{Parameters, bad};
 use super::{Batch, escaped};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::limits::FACET_VALUES_MAX;
 use ringwork_search::schema::Field;
 use ringwork_search::value::shown;

@@ -2,8 +2,8 @@
 
 use super::super::bad;
 use super::super::request::SolrRequest;
+use ringwork_http::front::Problem;
 use ringwork_index::query_words;
-use ringwork_node::front::Problem;
 use ringwork_search::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
 use ringwork_search::query::local::Local;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 use super::super::Parameters;
 use super::rows::{Cell, Dialect, Rows, after_lines, separator_of};
 use super::{Command, Sink};
-use ringwork_node::front::Problem;
+use ringwork_http::front::Problem;
 use ringwork_search::document::append;
 use ringwork_search::document::block::Nested;
 use ringwork_search::limits::VALUES_MAX;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use quick_xml::escape::escape;
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_node::front::{Problem, input};
+use ringwork_http::front::{Problem, input};
 use ringwork_search::document::{Fields, append};
 use ringwork_search::schema::Schema;
 use ringwork_search::value::shown;

@@ -1,0 +1,287 @@
+//! `ringwork backup` and `ringwork restore`.
+//!
+//! A backup reads all replicas of each module side by side in the order of their keys (`replicas`), and writes each
+//! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
+//! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
+//! difference between two streams (`taking`). `restoring` sends the items back.
+//! `entries` decides what becomes of the metadata. `recovering` is undelete and rollback.
+//! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
+//!
+//! `export` and `import` have the same data as JSON Lines, for the modules that declare how.
+//! The node's side is [`ringwork_server::operate::backup`].
+
+mod distinct;
+mod entries;
+mod export;
+mod files;
+mod history;
+mod import;
+mod links;
+mod recovering;
+mod recovery_report;
+mod replicas;
+mod restoring;
+mod snapshots;
+mod taking;
+
+pub(crate) use export::{ExportArguments, export};
+pub(crate) use import::{ImportArguments, import};
+
+use files::Directory;
+use ringwork_platform::time::{Clock, Moment};
+use ringwork_server::command::client::{CliError, NodeArguments, json_line, write_line};
+use ringwork_server::command::progress::Progress;
+use ringwork_server::command::table::{bytes, counted};
+use ringwork_server::modules::Modules;
+use ringwork_server::operate::backup::last;
+use serde_json::json;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const BACKUP_HELP: &str = "\
+A backup has every write that was acknowledged before it began, of all modules, and the users, the
+modules' definitions and shared settings. Each run adds a numbered directory. The first one is full;
+the following ones have only what has changed.
+
+Examples:
+  ringwork backup /srv/backups/ringwork
+  ringwork backup /srv/backups/ringwork --verify";
+
+const RESTORE_HELP: &str = "\
+The cluster may have other nodes and another number of partitions. All its nodes have to be up. Items
+are merged with those that it has, as between replicas: later writes and deletions stay. So a restore
+that was interrupted can simply be run again.
+
+--undelete and --rollback can be repeated, too. They leave users, settings, timers, messages between
+actors and effects as they are.
+
+Examples:
+  ringwork restore /srv/backups/ringwork
+  ringwork restore /srv/backups/ringwork --number 3 --only module:NAME
+  ringwork restore /srv/backups/ringwork --undelete --dry-run
+  ringwork restore /srv/backups/ringwork --rollback --only module:NAME";
+
+/// How long a command keeps trying while the cluster does not answer.
+const RETRIED_FOR: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Longer than a node waits for another one.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// Arguments of `ringwork backup`.
+#[derive(clap::Args)]
+#[command(after_help = BACKUP_HELP)]
+pub(crate) struct BackupArguments {
+    /// The directory of the backups. It is created if it is missing.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Copy everything, so that earlier backups are no longer needed.
+    #[arg(long)]
+    full: bool,
+    /// Continue the backup that was interrupted, instead of beginning again.
+    #[arg(long, conflicts_with = "full")]
+    resume: bool,
+    /// Only check all files against their checksums. No node is asked.
+    #[arg(long, conflicts_with_all = ["full", "resume"])]
+    verify: bool,
+    /// While nodes are down, go on with one copy of each key instead of a majority.
+    #[arg(long, conflicts_with = "verify")]
+    allow_partial: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Arguments of `ringwork restore`.
+#[derive(clap::Args)]
+#[command(after_help = RESTORE_HELP)]
+pub(crate) struct RestoreArguments {
+    /// The directory of the backups.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// The backup to restore; by default the last one that is finished.
+    #[arg(long)]
+    number: Option<u32>,
+    /// Restore only module:NAME, or a part that a module offers. May be repeated.
+    #[arg(long, value_name = "KIND:NAME")]
+    only: Vec<String>,
+    /// Go on if a module's definition exists and differs, and keep the one that exists.
+    #[arg(long, conflicts_with = "recovery")]
+    keep_existing: bool,
+    /// Bring back what the backup has and was deleted since. Everything else stays.
+    #[arg(long, group = "recovery")]
+    undelete: bool,
+    /// Make the items of --only equal to the backup. Later writes are lost.
+    #[arg(long, group = "recovery", requires = "only")]
+    rollback: bool,
+    /// Only say what --undelete or --rollback would add, change and remove.
+    #[arg(long, requires = "recovery")]
+    dry_run: bool,
+    /// Do not ask before a rollback.
+    #[arg(long, requires = "recovery")]
+    yes: bool,
+    /// Roll back although the backup has not read all replicas. What it has missed is removed.
+    #[arg(long, requires = "rollback", conflicts_with = "undelete")]
+    allow_partial: bool,
+    /// Do not wait for linked clusters. What they write meanwhile can be lost, or counted twice.
+    #[arg(long, requires = "recovery")]
+    ignore_links: bool,
+    /// A node's settings file, if a module of your own cannot be built without it.
+    #[arg(long, value_name = "FILE", requires = "recovery")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Decides how long requests are repeated.
+struct Patience {
+    clock: Clock,
+    failing_since: Option<Moment>,
+}
+
+impl Patience {
+    fn new() -> Self {
+        Self { clock: Clock::system(), failing_since: None }
+    }
+
+    /// Notes a failure. Returns how long requests have been failing.
+    fn failed(&mut self) -> Duration {
+        let now = self.clock.moment();
+        now.saturating_sub(*self.failing_since.get_or_insert(now))
+    }
+
+    /// Waits before the next attempt, unless it is of no use.
+    async fn wait(&mut self, error: CliError, progress: &mut Progress) -> Result<(), CliError> {
+        let may_pass =
+            matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 503 | 504, .. });
+        if !may_pass || self.failed() > RETRIED_FOR {
+            return Err(error);
+        }
+        progress.show(|| format!("trying again: {error}"));
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+}
+
+fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "warning: {text}");
+}
+
+fn warn_of_missing(missing: &files::Missing) {
+    if missing.reasons.is_empty() {
+        return;
+    }
+
+    let reasons = Vec::from_iter(missing.reasons.iter().map(String::as_str).take(3)).join("; ");
+    let effect = if missing.lacks_majority {
+        "Some keys were read from less than a majority of their copies, so acknowledged writes may be missing"
+    } else {
+        "The others have every write that a majority has confirmed; writes with w=1, and buckets with a smaller n_val, \
+         may be missing"
+    };
+    warn(&format!("some replicas were not read (during the backup: {reasons}). {effect}"));
+}
+
+/// Runs `ringwork backup`.
+pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    if arguments.verify {
+        return verify(&Directory::open(&arguments.directory)?, arguments.node.json, output);
+    }
+
+    let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
+    let manifest = taking::take(&client, &arguments).await?;
+    warn_of_missing(&manifest.missing);
+
+    // Earlier releases do not have the route.
+    match client.post(last::PATH, None).await {
+        Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
+        Err(error) => warn(&format!("the backup is finished, but the dashboard may not show it: {error}")),
+    }
+    write_line(
+        output,
+        &if arguments.node.json { json_line(&summary(&manifest)) } else { describe(&manifest) },
+    )
+}
+
+fn summary(manifest: &files::Manifest) -> serde_json::Value {
+    let (items, size_bytes) = manifest.totals();
+    json!({
+        "number": manifest.number, "base": manifest.base, "begun": manifest.begun, "finished": manifest.is_finished,
+        "items": items, "bytes": size_bytes, "missing_replicas": manifest.missing.reasons,
+        "missing_partitions": manifest.missing.partitions, "lacks_majority": manifest.missing.lacks_majority,
+    })
+}
+
+fn describe(manifest: &files::Manifest) -> String {
+    let (items, size_bytes) = manifest.totals();
+    let what = match manifest.base {
+        _ if !manifest.is_finished => "not finished".to_owned(),
+        Some(base) => format!("{} since backup {base}", counted(items as usize, "change", "changes")),
+        None => format!("full, {}", counted(items as usize, "item", "items")),
+    };
+    let gap = if manifest.missing.reasons.is_empty() { "" } else { ", without some replicas" };
+    format!("backup {} of {}: {what}, {}{gap}", manifest.number, manifest.begun, bytes(size_bytes))
+}
+
+fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
+    directory.finished(None)?;
+
+    let mut usable = std::collections::BTreeSet::new();
+    let mut check = |number| {
+        let Some(manifest) = directory.manifest_if_begun(number)? else { return Ok(None) };
+        directory.chain(number)?;
+        directory.verify(&manifest, |_| true, &mut Progress::new())?;
+        if let Some(base) = manifest.base.filter(|base| !usable.contains(base)) {
+            return Err(CliError::Failed(format!(
+                "backup {number} cannot be restored without backup {base}"
+            )));
+        }
+        usable.insert(number);
+        Ok(Some(manifest))
+    };
+
+    // A later full backup may be intact although an earlier one is not.
+    let (mut summaries, mut damage) = (Vec::new(), Vec::new());
+    for number in directory.numbers()? {
+        match check(number) {
+            Ok(Some(manifest)) if in_json => summaries.push(summary(&manifest)),
+            Ok(Some(manifest)) => {
+                write_line(output, &format!("{}; all files are intact", describe(&manifest)))?;
+                warn_of_missing(&manifest.missing);
+            }
+            Ok(None) => {}
+            Err(error) => damage.push(error.to_string()),
+        }
+    }
+    if !damage.is_empty() {
+        damage.dedup();
+        return Err(CliError::Failed(damage.join("\n")));
+    }
+    if in_json { write_line(output, &json_line(&json!({ "backups": summaries }))) } else { Ok(()) }
+}
+
+/// Runs `ringwork restore`.
+pub(crate) async fn restore(
+    arguments: RestoreArguments,
+    modules: Modules,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let client = arguments.node.client()?.with_answer_timeout(ANSWER_TIMEOUT);
+    if arguments.undelete || arguments.rollback {
+        return recovering::recover(&client.for_large_items(), &arguments, modules, output).await;
+    }
+
+    let restored = restoring::restore(&client, &arguments).await?;
+    if arguments.node.json {
+        return write_line(output, &json_line(&json!(restored)));
+    }
+
+    let items = counted(restored.items as usize, "item", "items");
+    let entries = counted(restored.metadata_entries, "entry", "entries");
+    write_line(
+        output,
+        &format!(
+            "merged {items} and {entries} of the metadata from backup {}; later changes and deletions here stay",
+            restored.number
+        ),
+    )
+}

@@ -1,0 +1,160 @@
+//! `ringwork export`: the data of a cluster or of a backup as JSON Lines. It reads as a backup does, and each module
+//! says what its items look like.
+
+use super::files::{Directory, Layers, Missing};
+use super::replicas::{Needed, Replicas};
+use super::restoring::wanted;
+use super::taking::contents;
+use super::{ANSWER_TIMEOUT, warn, warn_of_missing};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::metadata::{At, Metadata, NamespaceName};
+use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_server::command::client::{CliError, NodeArguments};
+use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::Portable;
+use ringwork_server::operate::backup::routes::Entry;
+use std::io::{BufWriter, Write};
+use std::path::PathBuf;
+
+const HELP: &str = "\
+Prints one line for each item of the modules that can be exported. Deleted data, definitions and
+users are left out; 'ringwork backup' has them. An import makes new writes, so it also
+replaces newer values. To get deleted data back, use 'ringwork restore --undelete'.
+
+Examples:
+  ringwork export --only module:NAME > items.jsonl
+  ringwork export --from /srv/backups/ringwork --only module:NAME > earlier.jsonl";
+
+/// Arguments of `ringwork export`.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct ExportArguments {
+    /// Export only module:NAME, or a part that a module offers. May be repeated.
+    #[arg(long, value_name = "KIND:NAME")]
+    only: Vec<String>,
+    /// Read a directory of backups, not the cluster.
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// The backup to read; by default the last one that is finished.
+    #[arg(long, requires = "from")]
+    number: Option<u32>,
+    /// While nodes are down, go on with one copy of each key instead of a majority.
+    #[arg(long, conflicts_with = "from")]
+    allow_partial: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// The entries that belong to a module, as it reads them on a node.
+pub(super) fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, String> {
+    let mut metadata = Metadata::new(ClusterId([0; 16]));
+    let now = HybridTime::at_ms(1);
+    let at = At { life: metadata.begin_life(NodeId([0; 16]), now), now };
+    for entry in entries.iter().filter(|entry| entry.active && entry.module() == service) {
+        let value = STANDARD.decode(&entry.value).map_err(|error| error.to_string())?;
+        let put = NamespaceName::try_from(&*entry.namespace)
+            .and_then(|name| metadata.put(&name, &entry.key, value, at));
+        put.map_err(|error| error.to_string())?;
+    }
+    Ok(metadata)
+}
+
+enum Items<'a> {
+    Live(Replicas<'a>),
+    Stored(Layers),
+}
+
+struct Lines<'a> {
+    output: BufWriter<&'a mut dyn Write>,
+    progress: Progress,
+    count: u64,
+}
+
+impl Lines<'_> {
+    async fn write(
+        &mut self,
+        module: &str,
+        prefix: &[u8],
+        entries: &[Entry],
+        items: &mut Items<'_>,
+    ) -> Result<(), CliError> {
+        let unreadable = |why| CliError::Failed(format!("the data of {module} cannot be read: {why}"));
+        let portable = inventory::iter::<Portable>().find(|portable| portable.service == module);
+        let metadata = metadata_of(module, entries).map_err(unreadable)?;
+        let mut exporter = portable.map(|portable| (portable.exporter)(metadata));
+
+        loop {
+            let next = match items {
+                Items::Live(replicas) => replicas.next(&mut self.progress).await?,
+                Items::Stored(layers) => layers.next()?,
+            };
+            let Some((_, copies)) = next.filter(|(key, _)| key.starts_with(prefix)) else { return Ok(()) };
+            let Some(exporter) = &mut exporter else {
+                warn(&format!(
+                    "the module {module} has data, and cannot be exported; 'ringwork backup' has it"
+                ));
+                return Ok(());
+            };
+
+            for mut line in exporter(&copies).map_err(unreadable)? {
+                line["module"] = module.into();
+                writeln!(self.output, "{line}").map_err(CliError::writing)?;
+                self.count += 1;
+            }
+            self.progress.show(|| format!("exporting {module}: {} lines so far", self.count));
+        }
+    }
+}
+
+/// Runs `ringwork export`.
+pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let mut lines = Lines { output: BufWriter::new(output), progress: Progress::new(), count: 0 };
+    match &arguments.from {
+        Some(path) => {
+            let directory = Directory::open(path)?;
+            let manifest = directory.finished(arguments.number)?;
+            let (chain, entries) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
+            let modules = super::snapshots::merging(manifest.modules.keys());
+            let prefixes = wanted(&arguments.only, &modules, &entries)?.prefixes;
+
+            let is_needed = |module: &str| prefixes.iter().any(|(needed, _)| *needed == module);
+            chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut lines.progress))?;
+            for (module, prefix) in &prefixes {
+                let mut items = Items::Stored(directory.items(&chain, module, prefix)?);
+                lines.write(module, prefix, &entries, &mut items).await?;
+            }
+            warn_of_missing(&manifest.missing);
+        }
+        None => {
+            let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
+            let (cluster, mut missing) = (contents(&client).await?, Missing::default());
+            let modules = super::snapshots::merging(&cluster.services);
+            for (module, prefix) in wanted(&arguments.only, &modules, &cluster.metadata)?.prefixes {
+                let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
+                let mut items = Items::Live(
+                    Replicas::open(
+                        &client,
+                        &cluster,
+                        module,
+                        from,
+                        known_missing,
+                        Needed::unless_partial(arguments.allow_partial),
+                        &mut lines.progress,
+                    )
+                    .await?,
+                );
+                lines.write(module, &prefix, &cluster.metadata, &mut items).await?;
+                if let Items::Live(replicas) = items {
+                    missing = replicas.missing;
+                }
+            }
+            warn_of_missing(&missing);
+        }
+    }
+    if lines.count == 0 && !arguments.only.is_empty() {
+        super::warn("--only matches nothing");
+    }
+    lines.output.flush().map_err(CliError::writing)
+}

@@ -1,0 +1,496 @@
+//! The files of backups. Each backup is a numbered directory with a manifest, the metadata, and the parts of each
+//! module. A part has blocks of [`rows`], compressed with LZ4, in the order of their keys. A row with an empty value
+//! says that the key of an earlier backup is gone. The manifest is replaced after each part, and names only files that
+//! are synced.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use ring::digest::{Context, SHA256};
+use ringwork_cluster::backup::rows;
+use ringwork_core::limits::MESSAGE_BYTES_MAX;
+use ringwork_server::command::client::CliError;
+use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::origins::Origin;
+use ringwork_server::operate::backup::routes::Entry;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Display;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+pub(super) const FORMAT: u32 = 1;
+const MANIFEST: &str = "manifest.json";
+const METADATA: &str = "metadata.json";
+/// A block ends with the row that reaches this size.
+const BLOCK_BYTES: usize = 256 * 1024;
+/// The limit for a JSON file, and for a block with the largest item.
+const READ_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 2 * BLOCK_BYTES;
+
+/// What one backup has.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) format: u32,
+    pub(super) number: u32,
+    /// The backup to which this one has the difference.
+    pub(super) base: Option<u32>,
+    /// The checksum of that backup's manifest, so that no other one is taken for it.
+    pub(super) base_sha256: Option<String>,
+    pub(super) cluster: String,
+    pub(super) begun: String,
+    pub(super) is_finished: bool,
+    /// See [`super::routes::Contents::authority`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) authority: Option<String>,
+    #[serde(flatten)]
+    pub(super) missing: Missing,
+    pub(super) metadata: Option<Stored>,
+    pub(super) modules: BTreeMap<String, ModuleFiles>,
+}
+
+/// The replicas that were not read.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Missing {
+    #[serde(rename = "missing")]
+    pub(super) reasons: BTreeSet<String>,
+    #[serde(rename = "missing_partitions", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) partitions: BTreeSet<usize>,
+    /// Whether some keys were read from less than a majority of their copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_majority: bool,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct ModuleFiles {
+    pub(super) parts: Vec<Part>,
+    pub(super) is_finished: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Part {
+    file: Stored,
+    items: u64,
+    /// The last key that was compared for it, in base64.
+    through: String,
+}
+
+/// A file of a backup.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Stored {
+    name: String,
+    bytes: u64,
+    sha256: String,
+}
+
+// In a backup, the copies of a key are distinct and sorted.
+pub(super) use ringwork_core::module::recovery::Copies;
+
+fn hex(context: Context) -> String {
+    context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    let mut context = Context::new(&SHA256);
+    context.update(bytes);
+    hex(context)
+}
+
+fn unusable<E: Display>(path: &Path) -> impl Fn(E) -> CliError + '_ {
+    move |error| CliError::Failed(format!("{}: {error}", path.display()))
+}
+
+fn damaged(path: &Path, how: impl Display) -> CliError {
+    CliError::Failed(format!(
+        "{} is damaged: {how}. Use an earlier backup, or make a new one with --full",
+        path.display()
+    ))
+}
+
+impl Manifest {
+    pub(super) fn origin(&self) -> Origin {
+        Origin { cluster: self.cluster.clone(), begun: self.begun.clone(), number: self.number }
+    }
+
+    /// The number of items, and the size of the files.
+    pub(super) fn totals(&self) -> (u64, u64) {
+        let parts = self.modules.values().flat_map(|module| &module.parts);
+        parts.fold((0, 0), |(items, bytes), part| (items + part.items, bytes + part.file.bytes))
+    }
+
+    /// The checksum by which the next backup names this one. It covers the fields that all releases know.
+    pub(super) fn sha256(&self) -> String {
+        let missing = Missing { reasons: self.missing.reasons.clone(), ..Missing::default() };
+        sha256(json!(Self { authority: None, missing, ..self.clone() }).to_string().as_bytes())
+    }
+}
+
+impl Part {
+    pub(super) fn through(&self) -> Vec<u8> {
+        STANDARD.decode(&self.through).unwrap_or_default()
+    }
+}
+
+/// The directory with the numbered backups.
+pub(super) struct Directory {
+    path: PathBuf,
+    _lock: Option<File>,
+}
+
+impl Directory {
+    /// For reading.
+    pub(super) fn open(path: &Path) -> Result<Self, CliError> {
+        fs::read_dir(path).map_err(unusable(path))?;
+        Ok(Self { path: path.to_owned(), _lock: None })
+    }
+
+    /// For writing. Only the owner may read it, because it has all data and the hashes of passwords.
+    pub(super) fn create(path: &Path) -> Result<Self, CliError> {
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unusable(path))?;
+        let lock = File::create(path.join("lock")).map_err(unusable(path))?;
+        lock.try_lock().map_err(|_| unusable(path)("another backup is being written there"))?;
+        Ok(Self { path: path.to_owned(), _lock: Some(lock) })
+    }
+
+    fn of(&self, number: u32) -> PathBuf {
+        self.path.join(format!("backup-{number}"))
+    }
+
+    /// The file of a manifest's entry. It never lies outside the backup.
+    fn file(&self, manifest: &Manifest, file: &Stored) -> PathBuf {
+        self.of(manifest.number).join(Path::new(&file.name).file_name().unwrap_or_default())
+    }
+
+    fn has_none(&self) -> CliError {
+        let advice = if self.path.join(MANIFEST).exists() {
+            "; name the directory that contains this one"
+        } else {
+            ""
+        };
+        CliError::Failed(format!("{} has no finished backup{advice}", self.path.display()))
+    }
+
+    /// The numbers of all backups, ascending.
+    pub(super) fn numbers(&self) -> Result<Vec<u32>, CliError> {
+        let entries = fs::read_dir(&self.path).map_err(unusable(&self.path))?.flatten();
+        let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix("backup-")?.parse().ok();
+        Ok(Vec::from_iter(entries.filter_map(number).collect::<BTreeSet<u32>>()))
+    }
+
+    /// `None` if the backup was interrupted before it had written anything.
+    pub(super) fn manifest_if_begun(&self, number: u32) -> Result<Option<Manifest>, CliError> {
+        let directory = self.of(number);
+        let is_new =
+            |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "manifest.new");
+        let is_empty = fs::read_dir(&directory).is_ok_and(|mut entries| entries.all(is_new));
+        if is_empty { Ok(None) } else { self.manifest(number).map(Some) }
+    }
+
+    pub(super) fn manifest(&self, number: u32) -> Result<Manifest, CliError> {
+        let path = self.of(number).join(MANIFEST);
+        let whole: Value =
+            serde_json::from_slice(&read_whole(&path)?).map_err(|error| damaged(&path, error))?;
+        if whole["sha256"] != sha256(whole["backup"].to_string().as_bytes()) {
+            return Err(damaged(&path, "it does not have its checksum"));
+        }
+        if whole["backup"]["format"] != FORMAT {
+            return Err(unusable(&path)("a later release has written it; use that one"));
+        }
+
+        let manifest = Manifest::deserialize(&whole["backup"]).map_err(|error| damaged(&path, error))?;
+        if manifest.number != number || manifest.base.is_some_and(|base| base >= number) {
+            return Err(damaged(&path, format!("it is that of backup {}", manifest.number)));
+        }
+        Ok(manifest)
+    }
+
+    pub(super) fn last_finished(&self) -> Result<Option<Manifest>, CliError> {
+        for number in self.numbers()?.into_iter().rev() {
+            if let Some(manifest) = self.manifest_if_begun(number)?.filter(|manifest| manifest.is_finished) {
+                return Ok(Some(manifest));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The backup with this number, or else the last one that is finished.
+    pub(super) fn finished(&self, number: Option<u32>) -> Result<Manifest, CliError> {
+        let Some(number) = number else { return self.last_finished()?.ok_or_else(|| self.has_none()) };
+        let unfinished =
+            || CliError::Failed(format!("backup {number} is not finished; see 'ringwork backup --help'"));
+        Some(self.manifest(number)?).filter(|manifest| manifest.is_finished).ok_or_else(unfinished)
+    }
+
+    /// A backup and those that it needs, the newest first.
+    pub(super) fn chain(&self, number: u32) -> Result<Vec<Manifest>, CliError> {
+        let mut chain = vec![self.manifest(number)?];
+        while let Some((last, base)) = chain.last().and_then(|last| Some((last, last.base?))) {
+            let base = self.manifest(base)?;
+            if last.base_sha256 != Some(base.sha256()) {
+                let how = format!("backup {} is based on another backup {}", last.number, base.number);
+                return Err(damaged(&self.of(base.number).join(MANIFEST), how));
+            }
+            chain.push(base);
+        }
+        Ok(chain)
+    }
+
+    /// Makes an empty directory for a backup, in place of one that was not finished.
+    pub(super) fn begin(&self, manifest: &Manifest) -> Result<(), CliError> {
+        let directory = self.of(manifest.number);
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(unusable(&directory))?;
+        self.save(manifest)?;
+
+        for entry in fs::read_dir(&directory).map_err(unusable(&directory))?.flatten() {
+            if entry.file_name() != MANIFEST {
+                fs::remove_file(entry.path()).map_err(unusable(&entry.path()))?;
+            }
+        }
+        File::open(&self.path).and_then(|all| all.sync_all()).map_err(unusable(&self.path))
+    }
+
+    pub(super) fn save(&self, manifest: &Manifest) -> Result<(), CliError> {
+        let directory = self.of(manifest.number);
+        let new = directory.join("manifest.new");
+        let whole = json!({ "sha256": sha256(json!(manifest).to_string().as_bytes()), "backup": manifest });
+        write_whole(&new, format!("{whole:#}\n").as_bytes())?;
+
+        let replace =
+            || fs::rename(&new, directory.join(MANIFEST)).and_then(|()| File::open(&directory)?.sync_all());
+        replace().map_err(unusable(&new))
+    }
+
+    pub(super) fn save_metadata(&self, manifest: &mut Manifest, entries: &[Entry]) -> Result<(), CliError> {
+        let text = format!("{:#}\n", json!(entries));
+        write_whole(&self.of(manifest.number).join(METADATA), text.as_bytes())?;
+        manifest.metadata =
+            Some(Stored { name: METADATA.into(), bytes: text.len() as u64, sha256: sha256(text.as_bytes()) });
+        Ok(())
+    }
+
+    pub(super) fn metadata(&self, manifest: &Manifest) -> Result<Vec<Entry>, CliError> {
+        let Some(file) = &manifest.metadata else { return Ok(Vec::new()) };
+        let path = self.file(manifest, file);
+        check(&path, file)?;
+        serde_json::from_slice(&read_whole(&path)?).map_err(|error| damaged(&path, error))
+    }
+
+    /// Compares the files of some modules with their checksums.
+    pub(super) fn verify(
+        &self,
+        manifest: &Manifest,
+        is_needed: impl Fn(&str) -> bool,
+        progress: &mut Progress,
+    ) -> Result<(), CliError> {
+        let parts =
+            manifest.modules.iter().filter(|(name, _)| is_needed(name)).flat_map(|(_, module)| &module.parts);
+        for file in parts.map(|part| &part.file).chain(&manifest.metadata) {
+            let path = self.file(manifest, file);
+            progress.show(|| format!("verifying {}", path.display()));
+            check(&path, file)?;
+        }
+        Ok(())
+    }
+
+    /// Begins the next part of a module.
+    pub(super) fn part(&self, manifest: &Manifest, module: &str) -> Result<PartWriter, CliError> {
+        let count = manifest.modules.get(module).map_or(0, |module| module.parts.len());
+        let plain: String = module.chars().filter(char::is_ascii_alphanumeric).collect();
+        let name = format!("{plain}-{:06}.lz4", count + 1);
+
+        let path = self.of(manifest.number).join(&name);
+        let file = File::create(&path).map_err(unusable(&path))?;
+        Ok(PartWriter {
+            name,
+            path,
+            file,
+            sha256: Context::new(&SHA256),
+            block: Vec::new(),
+            bytes: 0,
+            items: 0,
+        })
+    }
+
+    /// The items of a module in a chain of backups, from a key on. The files must have been verified.
+    pub(super) fn items(&self, chain: &[Manifest], module: &str, from: &[u8]) -> Result<Layers, CliError> {
+        let mut layers = Vec::new();
+        // A backup that was made without the module does not have what earlier ones have of it.
+        for (manifest, module) in
+            chain.iter().map_while(|manifest| Some((manifest, manifest.modules.get(module)?)))
+        {
+            let parts = module.parts.iter().filter(|part| *part.through() >= *from);
+            let files = parts.map(|part| self.file(manifest, &part.file)).collect();
+            let mut layer = Layer { files, open: None, block: Bytes::new(), head: None };
+
+            layer.advance()?;
+            while layer.head.as_ref().is_some_and(|(key, _)| **key < *from) {
+                layer.advance()?;
+            }
+            layers.push(layer);
+        }
+        Ok(Layers(layers))
+    }
+}
+
+fn read_whole(path: &Path) -> Result<Vec<u8>, CliError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(READ_BYTES_MAX as u64).read_to_end(&mut bytes))
+        .map_err(unusable(path))?;
+    Ok(bytes)
+}
+
+fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+    File::create(path)
+        .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
+        .map_err(unusable(path))
+}
+
+fn check(path: &Path, expected: &Stored) -> Result<(), CliError> {
+    let mut file = File::open(path).map_err(unusable(path))?;
+    let (mut context, mut chunk, mut bytes) = (Context::new(&SHA256), vec![0; BLOCK_BYTES], 0);
+    while let count @ 1.. = file.read(&mut chunk).map_err(unusable(path))? {
+        context.update(&chunk[..count]);
+        bytes += count as u64;
+    }
+
+    match () {
+        () if bytes != expected.bytes => {
+            Err(damaged(path, format!("it has {bytes} bytes, not {}", expected.bytes)))
+        }
+        () if hex(context) != expected.sha256 => Err(damaged(path, "it does not have its checksum")),
+        () => Ok(()),
+    }
+}
+
+/// A part that is being written.
+pub(super) struct PartWriter {
+    name: String,
+    path: PathBuf,
+    file: File,
+    sha256: Context,
+    block: Vec<u8>,
+    pub(super) bytes: u64,
+    items: u64,
+}
+
+impl PartWriter {
+    /// Without copies, the key is gone.
+    pub(super) fn add(&mut self, key: &[u8], copies: &[Bytes]) -> Result<(), CliError> {
+        self.items += 1;
+        for copy in copies.iter().chain(copies.is_empty().then_some(&Bytes::new())) {
+            rows::put(&mut self.block, key, copy);
+            if self.block.len() >= BLOCK_BYTES {
+                self.end_block()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A block begins with its size before and after compression.
+    fn end_block(&mut self) -> Result<(), CliError> {
+        let compressed = lz4_flex::block::compress(&self.block);
+        let sizes = [self.block.len(), compressed.len()].map(|size| (size as u32).to_be_bytes());
+        for bytes in [sizes.as_flattened(), &compressed] {
+            self.file.write_all(bytes).map_err(unusable(&self.path))?;
+            self.sha256.update(bytes);
+            self.bytes += bytes.len() as u64;
+        }
+        self.block.clear();
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self, through: &[u8]) -> Result<Part, CliError> {
+        self.end_block()?;
+        self.file.sync_all().map_err(unusable(&self.path))?;
+        let file = Stored { name: self.name, bytes: self.bytes, sha256: hex(self.sha256) };
+        Ok(Part { file, items: self.items, through: STANDARD.encode(through) })
+    }
+}
+
+/// The rows of one module in one backup.
+struct Layer {
+    files: VecDeque<PathBuf>,
+    open: Option<(PathBuf, File)>,
+    block: Bytes,
+    head: Option<(Bytes, Bytes)>,
+}
+
+/// `None` at the end of the file.
+fn read_block(file: &mut File) -> io::Result<Option<Bytes>> {
+    let mut sizes = [[0; 4]; 2];
+    match file.read_exact(sizes.as_flattened_mut()) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        result => result?,
+    }
+    let [plain_bytes, compressed_bytes] = sizes.map(|size| u32::from_be_bytes(size) as usize);
+    if plain_bytes.max(compressed_bytes) > READ_BYTES_MAX {
+        return Err(io::Error::other("a block is too large"));
+    }
+
+    let mut compressed = vec![0; compressed_bytes];
+    file.read_exact(&mut compressed)?;
+    Ok(Some(lz4_flex::block::decompress(&compressed, plain_bytes).map_err(io::Error::other)?.into()))
+}
+
+impl Layer {
+    /// Makes the next row the head. Returns the one that was.
+    fn advance(&mut self) -> Result<Option<(Bytes, Bytes)>, CliError> {
+        loop {
+            let Some((path, file)) = &mut self.open else {
+                let Some(path) = self.files.pop_front() else { return Ok(self.head.take()) };
+                let file = File::open(&path).map_err(unusable(&path))?;
+                self.open = Some((path, file));
+                continue;
+            };
+            if !self.block.is_empty() {
+                let row = rows::take(&mut self.block).ok_or_else(|| damaged(path, "a row is cut"))?;
+                return Ok(self.head.replace(row));
+            }
+            match read_block(file).map_err(|error| damaged(path, error))? {
+                Some(block) => self.block = block,
+                None => self.open = None,
+            }
+        }
+    }
+}
+
+/// The items of a module in a chain of backups. For each key the newest backup that has it counts.
+pub(super) struct Layers(Vec<Layer>);
+
+impl Layers {
+    pub(super) fn next(&mut self) -> Result<Option<Copies>, CliError> {
+        while let Some(key) = self.0.iter().filter_map(|layer| Some(&layer.head.as_ref()?.0)).min().cloned() {
+            let mut copies = Vec::new();
+            for layer in &mut self.0 {
+                let is_newest = copies.is_empty();
+                while layer.head.as_ref().is_some_and(|(next, _)| *next == key) {
+                    copies.extend(layer.advance()?.filter(|_| is_newest).map(|(_, copy)| copy));
+                }
+            }
+            if !copies.iter().any(Bytes::is_empty) {
+                return Ok(Some((key, copies)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_manifest_keeps_its_checksum() {
+        let released = json!({
+            "format": 1, "number": 1, "base": null, "base_sha256": null, "cluster": "c", "begun": "b",
+            "is_finished": true, "missing": ["n3 is down"], "metadata": null, "modules": {},
+        });
+        let mut manifest = Manifest::deserialize(&released).unwrap();
+        manifest.authority = Some("a".into());
+        manifest.missing.partitions.insert(1);
+        assert_eq!(manifest.sha256(), sha256(released.to_string().as_bytes()));
+    }
+}

@@ -1,0 +1,217 @@
+//! Takes a backup: decides whether it is full, incremental or resumed, and writes what differs from the last one.
+
+use super::files::{Copies, Directory, FORMAT, Manifest, PartWriter};
+use super::replicas::{Needed, Replicas};
+use super::snapshots::SnapshotModule;
+use super::{BackupArguments, warn};
+use crate::operate::cluster::understood;
+use bytes::Bytes;
+use ringwork_platform::time::Clock;
+use ringwork_server::command::client::{CliError, NodeClient};
+use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::routes::{CONTENTS, Contents};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// A part ends at this size or after this time. An interrupted backup loses no more than that.
+const PART_BYTES: u64 = 64 * 1024 * 1024;
+const PART_TIME: Duration = Duration::from_secs(5);
+/// A backup is full if it would need more earlier ones, because a restore reads them all at once.
+const CHAIN_MAX: usize = 100;
+/// The items between two looks at the clock.
+const ITEMS_AT_A_TIME: u64 = 256;
+
+pub(super) async fn contents(client: &NodeClient) -> Result<Contents, CliError> {
+    understood(&client.get(CONTENTS).await?, client.url())
+}
+
+/// Returns the manifest of the finished backup.
+pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Result<Manifest, CliError> {
+    let cluster = contents(client).await?;
+    let directory = Directory::create(&arguments.directory)?;
+    let manifest = if arguments.resume {
+        interrupted(&directory, &cluster)?
+    } else {
+        next(&directory, &cluster, arguments.full)?
+    };
+
+    let mut progress = Progress::new();
+    let earlier = manifest.base.map_or(Ok(Vec::new()), |base| directory.chain(base))?;
+    earlier.iter().chain([&manifest]).try_for_each(|one| directory.verify(one, |_| true, &mut progress))?;
+    if !arguments.resume {
+        directory.begin(&manifest)?;
+    }
+
+    let mut run = BackupRun {
+        client,
+        cluster: &cluster,
+        directory,
+        earlier,
+        manifest,
+        progress,
+        allows_partial: arguments.allow_partial,
+        items: 0,
+    };
+    run.finish().await.map_err(|error| match error {
+        CliError::Usage(_) | CliError::OutputClosed => error,
+        error => CliError::Failed(format!("{error}. The backup is not finished; continue it with --resume")),
+    })?;
+    Ok(run.manifest)
+}
+
+fn interrupted(directory: &Directory, cluster: &Contents) -> Result<Manifest, CliError> {
+    let last = directory.numbers()?.pop().map_or(Ok(None), |number| directory.manifest_if_begun(number))?;
+    let none =
+        || CliError::Failed("no backup was interrupted there; run the command without --resume".to_owned());
+    of_cluster(last.filter(|last| !last.is_finished).ok_or_else(none)?, cluster)
+}
+
+fn of_cluster(manifest: Manifest, cluster: &Contents) -> Result<Manifest, CliError> {
+    if manifest.cluster == cluster.cluster {
+        return Ok(manifest);
+    }
+    let number = manifest.number;
+    Err(CliError::Failed(format!(
+        "backup {number} is of another cluster; take another directory, or use --full"
+    )))
+}
+
+/// The manifest of a new backup. It takes the place of one that was interrupted.
+fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Manifest, CliError> {
+    let last = directory.numbers()?.pop().unwrap_or(0);
+    // A damaged backup is neither replaced, nor in the way of a full one.
+    let is_interrupted = last > 0
+        && directory.manifest_if_begun(last).is_ok_and(|last| last.is_none_or(|last| !last.is_finished));
+    if is_interrupted {
+        warn(&format!("backup {last} was interrupted, and is begun again; --resume would have continued it"));
+    }
+
+    let base = if is_full { None } else { directory.last_finished()? };
+    let base = match base.map(|base| of_cluster(base, cluster)).transpose()? {
+        Some(base) if directory.chain(base.number)?.len() < CHAIN_MAX => Some(base),
+        _ => None,
+    };
+    let now = UNIX_EPOCH + Duration::from_millis(Clock::system().wall_ms());
+    Ok(Manifest {
+        format: FORMAT,
+        number: if is_interrupted { last } else { last + 1 },
+        base: base.as_ref().map(|base| base.number),
+        base_sha256: base.as_ref().map(Manifest::sha256),
+        cluster: cluster.cluster.clone(),
+        authority: cluster.authority.clone(),
+        begun: humantime::format_rfc3339_seconds(now).to_string(),
+        ..Manifest::default()
+    })
+}
+
+struct BackupRun<'a> {
+    client: &'a NodeClient,
+    cluster: &'a Contents,
+    directory: Directory,
+    /// The backups to which this one has the difference.
+    earlier: Vec<Manifest>,
+    manifest: Manifest,
+    progress: Progress,
+    allows_partial: bool,
+    /// The items that this run has read.
+    items: u64,
+}
+
+impl BackupRun<'_> {
+    async fn finish(&mut self) -> Result<(), CliError> {
+        for service in &self.cluster.services {
+            if !self.manifest.modules.entry(service.clone()).or_default().is_finished {
+                self.module(service).await?;
+            }
+        }
+
+        // Last, so that it has the index or bucket type of every item.
+        let entries = contents(self.client).await?.metadata;
+        self.directory.save_metadata(&mut self.manifest, &entries)?;
+        self.manifest.is_finished = true;
+        self.directory.save(&self.manifest)
+    }
+
+    async fn module(&mut self, service: &str) -> Result<(), CliError> {
+        let (source, needed) = if let Some(module) = SnapshotModule::of(service) {
+            // The parts of an interrupted run are of another snapshot.
+            self.manifest.modules.entry(service.to_owned()).or_default().parts.clear();
+            self.directory.save(&self.manifest)?;
+            match module.snapshot(self.client, &mut self.progress).await {
+                Err(error @ CliError::Refused { .. }) if self.allows_partial => {
+                    self.manifest.modules.remove(service);
+                    self.manifest
+                        .missing
+                        .reasons
+                        .insert(format!("all {} are left out: {error}", module.name));
+                    self.manifest.missing.lacks_majority = true;
+                    return Ok(());
+                }
+                snapshot => (snapshot?, Needed::All),
+            }
+        } else {
+            (service.to_owned(), Needed::unless_partial(self.allows_partial))
+        };
+
+        // The least key after the last one has a zero byte more.
+        let last_part = self.manifest.modules.get(service).and_then(|module| module.parts.last());
+        let from = Bytes::from(last_part.map(|part| [part.through(), vec![0]].concat()).unwrap_or_default());
+        let mut earlier = self.directory.items(&self.earlier, service, &from)?;
+        let known_missing = self.manifest.missing.clone();
+        let mut replicas = Replicas::open(
+            self.client,
+            self.cluster,
+            &source,
+            from,
+            known_missing,
+            needed,
+            &mut self.progress,
+        )
+        .await?;
+
+        let (mut old, mut new) = (earlier.next()?, replicas.next(&mut self.progress).await?);
+        let (mut part, mut through) = (None, Bytes::new());
+        while let Some(key) = [&old, &new].into_iter().flatten().map(|(key, _)| key).min().cloned() {
+            let is_next = |(other, _): &mut Copies| *other == key;
+            let (was, is) = (old.take_if(is_next), new.take_if(is_next));
+            let (writer, begun) = match &mut part {
+                Some(part) => part,
+                None => part.insert((self.directory.part(&self.manifest, service)?, self.progress.elapsed())),
+            };
+            if was != is {
+                writer.add(&key, is.as_ref().map_or(&[], |(_, copies)| copies))?;
+            }
+
+            through = key;
+            self.items += 1;
+            let is_late = self.items.is_multiple_of(ITEMS_AT_A_TIME) && {
+                self.progress.show(|| format!("reading {service}: {} items so far", self.items));
+                self.progress.elapsed() > *begun + PART_TIME
+            };
+            if is_late || writer.bytes >= PART_BYTES {
+                self.end_part(service, part.take().map(|(writer, _)| (writer, &through)), &replicas, false)?;
+            }
+
+            if was.is_some() {
+                old = earlier.next()?;
+            }
+            if is.is_some() {
+                new = replicas.next(&mut self.progress).await?;
+            }
+        }
+        self.end_part(service, part.map(|(writer, _)| (writer, &through)), &replicas, true)
+    }
+
+    fn end_part(
+        &mut self,
+        service: &str,
+        part: Option<(PartWriter, &Bytes)>,
+        replicas: &Replicas<'_>,
+        is_last: bool,
+    ) -> Result<(), CliError> {
+        let module = self.manifest.modules.entry(service.to_owned()).or_default();
+        module.parts.extend(part.map(|(writer, through)| writer.finish(through)).transpose()?);
+        module.is_finished = is_last;
+        self.manifest.missing.clone_from(&replicas.missing);
+        self.directory.save(&self.manifest)
+    }
+}

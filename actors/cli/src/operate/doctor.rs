@@ -1,0 +1,368 @@
+//! `ringwork doctor`: checks the limits, clocks, disks, certificates and placement of a whole cluster, and says what to
+//! do about each finding.
+
+use super::cluster::understood;
+use ringwork_cluster::cluster::administration::{Availability, RingStatus};
+use ringwork_server::command::client::{CliError, NodeArguments, json_line, printable, write_line};
+use ringwork_server::command::table::{bytes, counted};
+use ringwork_server::operate::disk::DiskState;
+use ringwork_server::operate::overview::{Overview, Report};
+use ringwork_server::operate::replication;
+use serde::Serialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::SocketAddr;
+
+const HELP: &str = "\
+A problem needs action now, and makes the exit code 1. A warning can wait. One node is asked, and it
+asks the others.";
+const CHECKS: [&str; 8] =
+    ["members", "placement", "limits", "clocks", "disks", "certificates", "security", "methods"];
+/// With fewer open files a node takes few connections.
+const OPEN_FILES_MIN: u64 = 8192;
+/// Beyond the first offset, writes through two nodes can seem out of order. Beyond the second, a node corrects its
+/// time.
+const CLOCK_OFFSETS_MS: [u64; 2] = [200, 1000];
+/// The days before a certificate expires that give a warning, and a problem.
+const EXPIRY_DAYS: [u64; 2] = [30, 7];
+/// The ages of the oldest due job that give a warning, and a problem.
+const BACKLOG_AGES_MS: [u64; 2] = [3000, 600_000];
+
+/// Arguments of `ringwork doctor`.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct DoctorArguments {
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+#[derive(Serialize)]
+struct Finding {
+    check: &'static str,
+    /// `problem` or `warning`.
+    severity: &'static str,
+    found: String,
+    advice: &'static str,
+}
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+impl Findings {
+    fn add(&mut self, check: &'static str, is_problem: bool, found: String, advice: &'static str) {
+        self.0.push(Finding {
+            check,
+            severity: if is_problem { "problem" } else { "warning" },
+            found,
+            advice,
+        });
+    }
+
+    fn check_members(&mut self, overview: &Overview) {
+        for member in &overview.cluster.members {
+            let name = &member.name;
+            match overview.reports.get(name) {
+                _ if member.available == Availability::Down => {
+                    let advice =
+                        "start it; if it is lost for good, see 'ringwork cluster force-replace --help'";
+                    self.add("members", true, format!("{name} is down"), advice);
+                }
+                None => {
+                    let advice = "it is overloaded, or of an earlier release; ask it with 'ringwork status'";
+                    self.add("members", false, format!("{name} has not sent its report"), advice);
+                }
+                Some(report) if report.vnodes_resting > 0 => {
+                    let found = format!(
+                        "{name} has {} that failed",
+                        counted(report.vnodes_resting, "vnode", "vnodes")
+                    );
+                    self.add("members", true, found, "its log has the reason");
+                }
+                Some(report) if report.entries_unreadable > 0 => {
+                    let entries = counted(report.entries_unreadable as usize, "entry", "entries");
+                    let found = format!("{name} has {entries} that its actors cannot read");
+                    let advice = "its log names the keys and the cause; install a version that reads them";
+                    self.add("members", true, found, advice);
+                }
+                Some(report) if !report.ready => {
+                    self.add(
+                        "members",
+                        false,
+                        format!("{name} does not serve"),
+                        "its /health/ready has the reason",
+                    );
+                }
+                Some(_) => {}
+            }
+        }
+
+        let versions: BTreeSet<&str> = overview.reports.values().map(|report| &*report.version).collect();
+        if versions.len() > 1 {
+            let found = format!("the members have the versions {}", Vec::from_iter(versions).join(", "));
+            self.add("members", false, found, "finish the upgrade");
+        }
+    }
+
+    fn check_placement(&mut self, overview: &Overview, ring: &RingStatus) {
+        let (cluster, replicas) = (&overview.cluster, overview.replicas);
+        let holders = cluster.members.iter().filter(|member| member.partitions > 0).count();
+        // The counts are for groups of 2, 3, … neighbours.
+        let sharing = |violations: &[usize]| {
+            violations.get(replicas.saturating_sub(2)).copied().filter(|_| replicas > 1)
+        };
+
+        if holders < replicas {
+            let found =
+                format!("the {replicas} copies of each key are on {}", counted(holders, "node", "nodes"));
+            self.add("placement", false, found, "join more nodes; see 'ringwork cluster --help'");
+        } else if let Some(count @ 1..) = sharing(&ring.node_violations).filter(|_| ring.settled) {
+            let found = format!("for {count} of {} partitions, two copies share a node", ring.ring_size);
+            self.add("placement", false, found, "try 'ringwork cluster rebalance', or join another node");
+        } else if let Some(count @ 1..) = sharing(&ring.location_violations).filter(|_| ring.settled) {
+            let found = format!("for {count} of {} partitions, two copies share a location", ring.ring_size);
+            self.add(
+                "placement",
+                false,
+                found,
+                "use as many locations as copies, with equal numbers of nodes",
+            );
+        }
+
+        if !cluster.staged.is_empty() {
+            let found = format!("{} staged", counted(cluster.staged.len(), "change is", "changes are"));
+            self.add("placement", false, found, "run 'ringwork cluster plan', then 'commit' or 'clear'");
+        }
+        if !ring.pending.is_empty() {
+            let found =
+                format!("{} yet to move", counted(ring.pending.len(), "partition has", "partitions have"));
+            self.add("placement", false, found, "'ringwork handoff status' shows the progress");
+        }
+    }
+
+    fn check_limits(&mut self, name: &str, report: &Report) {
+        let (open, allowed) = (report.open_files.unwrap_or(0), report.open_files_max);
+        let is_nearly_used = open > allowed / 10 * 9;
+        if is_nearly_used || allowed < OPEN_FILES_MIN {
+            let found = format!("{name} may open {allowed} files, and has {open} open");
+            self.add(
+                "limits",
+                is_nearly_used,
+                found,
+                "raise 'ulimit -n' or LimitNOFILE to 65536, and restart it",
+            );
+        }
+        if let Some((used, allowed)) = report.memory_bytes.zip(report.memory_bytes_max)
+            && used > allowed / 10 * 9
+        {
+            let found = format!("{name} uses {} of {} of memory", bytes(used), bytes(allowed));
+            self.add("limits", used > allowed, found, "give it more memory, or join more nodes");
+        }
+        if report.transfers_paused {
+            self.add(
+                "limits",
+                false,
+                format!("{name} has its transfers paused"),
+                "run 'ringwork handoff resume' there",
+            );
+        }
+    }
+
+    fn check_machine(&mut self, name: &str, report: &Report) {
+        if let Some(offset_ms) = report.clock_offset_ms.filter(|ms| ms.unsigned_abs() > CLOCK_OFFSETS_MS[0]) {
+            let (ms, way) = (offset_ms.unsigned_abs(), if offset_ms > 0 { "ahead" } else { "behind" });
+            let found = format!("the clock of {name} is {ms} ms {way}");
+            self.add(
+                "clocks",
+                ms > CLOCK_OFFSETS_MS[1],
+                found,
+                "run a time service such as chrony on its machine",
+            );
+        }
+        if let Some(disk) = report.disk.filter(|disk| disk.full || disk.free_bytes < disk.size_bytes / 10) {
+            let effect = if disk.full { ", and refuses writes" } else { "" };
+            let found =
+                format!("{name} has {} of {} free{effect}", bytes(disk.free_bytes), bytes(disk.size_bytes));
+            let advice =
+                "enlarge the disk or join more nodes; after deleting data, run 'ringwork compact' there";
+            self.add("disks", disk.full, found, advice);
+        }
+    }
+
+    fn check_disk(&mut self, name: &str, disk: &DiskState) {
+        if disk.hung {
+            let advice = "check the disk; the node ends if it does not answer for a minute";
+            self.add("disks", true, format!("the disk of {name} does not answer"), advice);
+        } else if disk.slow {
+            let advice = "check the disk, and what else uses it; other nodes lead its entities meanwhile";
+            self.add("disks", false, format!("the disk of {name} takes 100 ms or more for a sync"), advice);
+        }
+
+        if let Some(first) = disk.damage.first() {
+            let keyspaces = counted(disk.keyspaces_damaged, "damaged keyspace", "damaged keyspaces");
+            let advice = "it is replaced from other copies; if this lasts, see docs/failures.md";
+            self.add("disks", true, format!("{name} has {keyspaces}: {first}"), advice);
+        }
+        if disk.partitions_rebuilding > 0 {
+            let partitions = counted(disk.partitions_rebuilding, "partition", "partitions");
+            let advice = "keep the other nodes running; 'ringwork handoff status' shows the progress";
+            self.add("disks", false, format!("{name} fetches the data of {partitions} again"), advice);
+        }
+        if disk.kept_for_inspection > 0 {
+            let found = format!(
+                "{name} has met damage, and keeps {} in store.damaged ({})",
+                counted(disk.kept_for_inspection as usize, "directory", "directories"),
+                bytes(disk.kept_bytes)
+            );
+            let advice =
+                "check the disk; when the cluster is settled, delete store.damaged in its data directory";
+            self.add("disks", false, found, advice);
+        }
+    }
+
+    fn check_methods(&mut self, overview: &Overview) {
+        for found in &overview.blocking {
+            let advice = "after runtime.blocking_timeout the node ends, and the call is put into quarantine";
+            self.add("methods", true, found.clone(), advice);
+        }
+        for found in &overview.quarantined {
+            let advice = "correct the program, and run 'ringwork quarantine release'";
+            self.add("methods", true, format!("in quarantine: {found}"), advice);
+        }
+    }
+
+    fn check_backlogs(&mut self, name: &str, report: &Report) {
+        for backlog in report.backlogs.iter().filter(|it| it.oldest_age_ms >= BACKLOG_AGES_MS[0]) {
+            let found = format!(
+                "at {name}, {} for a place; the oldest is of {} {:?}, and has been due for {} s",
+                counted(
+                    backlog.jobs as usize,
+                    "timer, message or effect waits",
+                    "timers, messages or effects wait"
+                ),
+                backlog.module,
+                backlog.key,
+                backlog.oldest_age_ms / 1000
+            );
+            let advice =
+                "a receiver or an effect is slow; 'ringwork outbox list' shows the attempts that fail";
+            self.add("methods", backlog.oldest_age_ms >= BACKLOG_AGES_MS[1], found, advice);
+        }
+    }
+
+    fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
+        let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
+        if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
+            let found = format!("a certificate of {name} has {} left", counted(days as usize, "day", "days"));
+            self.add("certificates", days < EXPIRY_DAYS[1], found, "renew it; see 'ringwork cert --help'");
+        }
+        let is_local =
+            report.http_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        if !report.secured && !is_local {
+            let found = format!("{name} serves everybody who reaches {}", report.http_address);
+            self.add("security", false, found, "secure the cluster; see docs/security.md");
+        }
+    }
+}
+
+fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
+    let mut findings = Findings::default();
+    findings.check_members(overview);
+    findings.check_placement(overview, ring);
+    findings.check_methods(overview);
+    for (name, report) in &overview.reports {
+        findings.check_backlogs(name, report);
+        findings.check_limits(name, report);
+        findings.check_machine(name, report);
+        findings.check_disk(name, &report.disk_state);
+        findings.check_security(name, report, overview.now_ms);
+        for (is_problem, found) in report.entities.iter().flatten() {
+            let advice = "the command 'entities status' has the details";
+            findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
+        }
+    }
+    for (is_problem, found) in overview.replication.iter().flat_map(replication::findings::findings) {
+        findings.add("replication", is_problem, found, "'ringwork replication status' has the details");
+    }
+    findings.0
+}
+
+/// Runs `ringwork doctor`.
+pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let client = arguments.node.client()?;
+    let mut overview: Overview = understood(&client.get("/admin/overview").await?, client.url())?;
+    // Only this route compares definitions. It is closed while a node starts.
+    if let Some(links) = &mut overview.replication
+        && let Ok(status) = client.get(replication::routes::STATUS).await
+    {
+        *links = understood(&status, client.url())?;
+    }
+    let findings = examine(&overview, &understood(&client.get("/admin/ring").await?, client.url())?);
+
+    let has_entities = overview.reports.values().any(|report| report.entities.is_some());
+    let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
+    checks.extend(overview.replication.is_some().then_some("replication"));
+    if arguments.node.json {
+        write_line(output, &json_line(&json!({ "checks": checks, "findings": findings })))?;
+    }
+    for check in checks.into_iter().filter(|_| !arguments.node.json) {
+        let mut found = findings.iter().filter(|finding| finding.check == check).peekable();
+        if found.peek().is_none() {
+            write_line(output, &format!("ok       {check}"))?;
+        }
+        for Finding { severity, found, advice, .. } in found {
+            write_line(output, &format!("{severity:<8} {check}: {}\n         {advice}", printable(found)))?;
+        }
+    }
+
+    match findings.iter().filter(|finding| finding.severity == "problem").count() {
+        0 => Ok(()),
+        problems => Err(CliError::Failed(format!("found {}", counted(problems, "problem", "problems")))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_server::operate::overview::Disk;
+
+    #[test]
+    fn each_trouble_of_a_node_is_named() {
+        let found = |change: fn(&mut Report)| {
+            let mut report =
+                Report { http_address: "127.0.0.1:1".into(), open_files_max: 65_536, ..Report::default() };
+            let mut findings = Findings::default();
+            change(&mut report);
+            findings.check_limits("n1", &report);
+            findings.check_machine("n1", &report);
+            findings.check_disk("n1", &report.disk_state);
+            findings.check_security("n1", &report, 0);
+            findings
+                .0
+                .iter()
+                .map(|finding| format!("{} {}", finding.check, finding.severity))
+                .collect::<String>()
+        };
+
+        assert_eq!(found(|_| {}), "");
+        assert_eq!(found(|report| report.open_files_max = 1024), "limits warning");
+        assert_eq!(found(|report| report.open_files = Some(65_000)), "limits problem");
+        assert_eq!(
+            found(|it| (it.memory_bytes, it.memory_bytes_max) = (Some(95), Some(100))),
+            "limits warning"
+        );
+        assert_eq!(found(|report| report.clock_offset_ms = Some(-1500)), "clocks problem");
+        assert_eq!(found(|it| it.disk = Some(Disk { size_bytes: 100, ..Disk::default() })), "disks warning");
+        assert_eq!(found(|report| report.disk_state.hung = true), "disks problem");
+        assert_eq!(
+            found(|report| report.disk_state.damage = vec!["kv/3: a bad block".into()]),
+            "disks problem"
+        );
+        assert_eq!(found(|report| report.disk_state.slow = true), "disks warning");
+        assert_eq!(found(|report| report.disk_state.partitions_rebuilding = 1), "disks warning");
+        assert_eq!(found(|report| report.disk_state.kept_for_inspection = 1), "disks warning");
+        assert_eq!(found(|report| report.certificate_expires_s = Some(20 * 86_400)), "certificates warning");
+        assert_eq!(found(|report| report.certificate_expires_s = Some(0)), "certificates problem");
+        assert_eq!(found(|report| report.http_address = "0.0.0.0:1".into()), "security warning");
+    }
+}

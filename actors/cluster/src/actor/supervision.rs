@@ -1,0 +1,318 @@
+//! The life of the actor beside a vnode: it is created, gets the vnode's entries, runs, and ends with the vnode. If it
+//! panics or stops by itself, the vnode ends too, so the vnode master starts both again.
+
+use super::dispatcher::{Dispatcher, REPLY_WITHIN};
+use super::{ActorModule, Hosted, OfActor, VnodeHandle};
+use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
+use crate::request::Service;
+use actix::{AsyncContext, Context};
+use futures_util::FutureExt;
+use ringwork_core::knobs;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::entries::{
+    Answer, CallHead, EntriesCommand, EntriesReply, Entry, EntryUpdate, Handled, Stored,
+};
+use ringwork_core::module::keyspace::{KeyspaceHost, Snapshot};
+use ringwork_core::module::outbox::JobName;
+use ringwork_core::module::store::{Flow, KeyRange};
+use ringwork_core::module::vnode::{Item, Vnode};
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_platform::locks::locked;
+use ringwork_platform::spawner::spawn;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::panic::AssertUnwindSafe;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+
+/// The changed entries that may wait for an actor. Beyond that its vnode refuses writes.
+const NEWS_WAITING_MAX: usize = 65_536;
+/// The entries that a new actor gets without a pause, and their size.
+const LOADED_AT_A_TIME: usize = 500;
+const LOADED_BYTES_MAX: usize = 1024 * 1024;
+
+/// What an actor has to do. The vnode limits the calls and the news; the others are few.
+pub(super) enum Work<A: ActorModule> {
+    Call(Box<CallHead>, PendingCall<OfActor<A>>),
+    /// The handler of the open call with this number can go on.
+    Woken(u64),
+    News(Vec<EntryUpdate>),
+    /// Keys in [`Inbox::changed`].
+    Changed,
+    /// The actor has been sent the entries again whose changes have lost against later ones.
+    Restored,
+    /// The vnode has these timers now.
+    TimersStored(Vec<(JobName, CallId)>),
+    Notice(Notice),
+    End,
+}
+
+/// The work queue of one run of an actor.
+pub(super) struct Inbox<A: ActorModule> {
+    pub(super) place: Place<OfActor<A>>,
+    work: UnboundedSender<Work<A>>,
+    pub(super) news_waiting: AtomicUsize,
+    /// The keys that the actor has changed without a call.
+    changed: Mutex<BTreeSet<String>>,
+    /// The vnode has let go of this actor, and may have another one.
+    pub(super) is_dismissed: AtomicBool,
+}
+
+impl<A: ActorModule> Inbox<A> {
+    /// Work for an actor that has ended is refused or dropped.
+    pub(super) fn post(&self, work: Work<A>) {
+        if let Err(unsent) = self.work.send(work) {
+            refuse(unsent.0);
+        }
+    }
+
+    pub(super) fn note_changed(&self, key: &str) {
+        let mut changed = locked(&self.changed);
+        if changed.insert(key.to_owned()) && changed.len() == 1 {
+            self.post(Work::Changed);
+        }
+    }
+
+    /// Removes this key from the changed keys. Returns whether it was one of them.
+    pub(super) fn take_if_changed(&self, key: &str) -> bool {
+        locked(&self.changed).remove(key)
+    }
+
+    /// Takes the next changed key. The others wait for another turn.
+    pub(super) fn take_changed(&self) -> Option<String> {
+        let mut changed = locked(&self.changed);
+        let key = changed.pop_first();
+        if !changed.is_empty() {
+            self.post(Work::Changed);
+        }
+        key
+    }
+}
+
+/// Tells the actor when a commit has run, and the actor has been sent what that has changed.
+pub(super) struct AfterCommit<A: ActorModule>(pub(super) Arc<Inbox<A>>, pub(super) Vec<Work<A>>);
+
+impl<A: ActorModule> Drop for AfterCommit<A> {
+    fn drop(&mut self) {
+        self.1.drain(..).for_each(|work| self.0.post(work));
+    }
+}
+
+fn refuse<A: ActorModule>(work: Work<A>) {
+    if let Work::Call(_, awaited) = work {
+        awaited.refuse(Refusal::Unavailable("the actor has ended, and is started again".to_owned()));
+    }
+}
+
+pub(super) fn actors<A: ActorModule>() -> Actors<OfActor<A>> {
+    Actors {
+        link: |place| Box::new(Supervisor { place, running: None, is_sending: false }),
+        forward: |commit| {
+            if let EntriesCommand::Commit { is_forwarded, .. } = commit {
+                *is_forwarded = true;
+            }
+        },
+        deliver: |service, delivery| {
+            Box::pin(async move {
+                Service::new(service).deliver(delivery).await.map_err(|error| error.to_string())
+            })
+        },
+    }
+}
+
+/// The vnode's side of its actor.
+struct Supervisor<A: ActorModule> {
+    place: Place<OfActor<A>>,
+    running: Option<RunningActor<A>>,
+    is_sending: bool,
+}
+
+/// Dropping it ends the actor.
+struct RunningActor<A: ActorModule> {
+    inbox: Arc<Inbox<A>>,
+    _alive: oneshot::Sender<()>,
+}
+
+impl<A: ActorModule> Drop for RunningActor<A> {
+    fn drop(&mut self) {
+        self.inbox.is_dismissed.store(true, Ordering::Relaxed);
+        self.inbox.post(Work::End);
+    }
+}
+
+impl<A: ActorModule> Supervisor<A> {
+    /// Starts the actor if it does not run. Work waits until it has all entries.
+    fn inbox(&mut self, vnode: &mut OfActor<A>, host: &KeyspaceHost) -> &Inbox<A> {
+        let start = || {
+            let (work, queue) = unbounded_channel();
+            let (_alive, dismissed) = oneshot::channel();
+            let (news_waiting, changed, is_dismissed) = Default::default();
+            let inbox =
+                Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed });
+
+            vnode.listen(true);
+            let own = inbox.clone();
+            let snapshot = host.snapshot();
+            let life = move || live(own, queue, dismissed, snapshot);
+            if A::BLOCKS {
+                self.place.service.node.spawner.on_new_thread(life);
+            } else {
+                spawn(life());
+            }
+            RunningActor { inbox, _alive }
+        };
+        &self.running.get_or_insert_with(start).inbox
+    }
+
+    fn post(&self, work: Work<A>) {
+        if let Some(running) = &self.running {
+            running.inbox.post(work);
+        }
+    }
+}
+
+impl<A: ActorModule> ActorLink<OfActor<A>> for Supervisor<A> {
+    fn takes(&self, command: &EntriesCommand<Hosted<A>>) -> bool {
+        matches!(command, EntriesCommand::Call(_))
+    }
+
+    fn take(
+        &mut self,
+        command: EntriesCommand<Hosted<A>>,
+        awaited: PendingCall<OfActor<A>>,
+        vnode: &mut OfActor<A>,
+        host: &KeyspaceHost,
+    ) {
+        let EntriesCommand::Call(head) = command else { return };
+        let without_actor = |handled| Answer::new(self.place.partition, handled);
+        if head.timer.as_ref().is_some_and(|timer| vnode.is_replaced(timer)) {
+            return awaited.finish(EntriesCommand::reply(without_actor(Handled::Done(Default::default()))));
+        }
+        // Waiting for a slow actor does not count: no other replica takes the calls meanwhile.
+        if head.fresh.is_over(self.place.service.node.clock.wall_ms(), head.body.len()) {
+            return awaited.reply(EntriesReply::Answer(without_actor(Handled::Differs)));
+        }
+
+        self.inbox(vnode, host).post(Work::Call(head, awaited));
+    }
+
+    fn notice(&mut self, notice: Notice, vnode: &mut OfActor<A>, host: &KeyspaceHost) {
+        match notice {
+            Notice::Held => _ = self.inbox(vnode, host),
+            Notice::Sending | Notice::Staying => {
+                let is_sending = notice == Notice::Sending;
+                if std::mem::replace(&mut self.is_sending, is_sending) != is_sending {
+                    self.post(Work::Notice(notice));
+                }
+            }
+            Notice::Gone => {
+                self.post(Work::Notice(notice));
+                (self.running, self.is_sending) = (None, false);
+                vnode.listen(false);
+            }
+        }
+    }
+
+    fn after_turn(&mut self, vnode: &mut OfActor<A>) {
+        let news = vnode.take_news();
+        if let Some(running) = self.running.as_ref().filter(|_| !news.is_empty()) {
+            running.inbox.news_waiting.fetch_add(news.len(), Ordering::Relaxed);
+            running.inbox.post(Work::News(news));
+        }
+    }
+
+    fn is_behind(&self) -> bool {
+        let waiting = |running: &RunningActor<A>| running.inbox.news_waiting.load(Ordering::Relaxed);
+        self.running.as_ref().map_or(0, waiting) > knobs::bound("waiting news", NEWS_WAITING_MAX)
+    }
+}
+
+/// One run of an actor, on its thread.
+async fn live<A: ActorModule>(
+    inbox: Arc<Inbox<A>>,
+    queue: UnboundedReceiver<Work<A>>,
+    dismissed: oneshot::Receiver<()>,
+    snapshot: Snapshot,
+) {
+    let dispatcher = Rc::new(Dispatcher::new(inbox.clone(), queue));
+
+    // The actor is dropped outside of the code that may panic. It runs `stopped` then, which may panic again.
+    let mut running = None;
+    let run = async {
+        let mut actor = inbox.place.service.config.0(VnodeHandle(inbox.clone()));
+        load(&dispatcher, &mut actor, snapshot).await?;
+
+        let mut context = Context::new();
+        context.spawn(dispatcher.clone().dispatch_loop());
+        let running = running.insert(context.into_future(actor));
+        std::future::poll_fn(|task| dispatcher.poll_marked(|| running.poll_unpin(task))).await;
+        Ok::<_, String>(())
+    };
+    let overdue = async {
+        let _ = dismissed.await;
+        tokio::time::sleep(REPLY_WITHIN).await;
+    };
+    let why = tokio::select! {
+        biased;
+        ended = AssertUnwindSafe(run).catch_unwind() => match ended {
+            Ok(Ok(())) => format!("{ACTOR_ENDED}stopped by itself"),
+            Ok(Err(why)) => format!("{ACTOR_ENDED}not got its entries: {why}"),
+            Err(payload) => format!("{ACTOR_ENDED}panicked: {}", panic_text(&*payload)),
+        },
+        () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
+    };
+
+    dispatcher.close(&why).into_iter().for_each(refuse);
+    if !inbox.is_dismissed.load(Ordering::Relaxed) {
+        inbox.place.tell(EntriesCommand::Panicked(why));
+    }
+    let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, dispatcher))));
+}
+
+/// Gives a new actor the entries of its vnode. They are read on the worker pool.
+async fn load<A: ActorModule>(
+    dispatcher: &Dispatcher<A>,
+    actor: &mut A,
+    snapshot: Snapshot,
+) -> Result<(), String> {
+    let snapshot = Arc::new(snapshot);
+    let mut start = Bound::Unbounded;
+    while !planted(Mutant::SkipHandoffData) {
+        let snapshot = snapshot.clone();
+        let range = KeyRange { start, end: Bound::Unbounded };
+        let read = dispatcher.node().spawner.on_pool_in_turn(move || read_entries::<A>(&snapshot, &range));
+        let (entries, last) = read.await.map_err(|error| error.to_string())??;
+
+        entries.into_iter().for_each(|entry| dispatcher.learn(actor, entry));
+        let Some(last) = last else { break };
+        start = Bound::Excluded(last.into());
+        // The pool may have been quick enough for this task not to wait.
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
+/// The next entries, and the stored key at which they end unless there are no more.
+fn read_entries<A: ActorModule>(
+    snapshot: &Snapshot,
+    range: &KeyRange,
+) -> Result<(Vec<Entry>, Option<Vec<u8>>), String> {
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
+    let folded = OfActor::<A>::fold(snapshot, range, &mut |item: Stored<Hosted<A>>| {
+        // Jobs come after all entries.
+        let Some(entry) = item.entry() else { return Flow::Break(()) };
+        entries.push(entry.clone());
+        bytes += item.bytes_about();
+        last = (entries.len() == knobs::bound("loaded entries", LOADED_AT_A_TIME)
+            || bytes >= LOADED_BYTES_MAX)
+            .then(|| item.key());
+        if last.is_none() { Flow::Continue(()) } else { Flow::Break(()) }
+    });
+    folded.map(|()| (entries, last)).map_err(|error| error.to_string())
+}

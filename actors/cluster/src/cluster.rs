@@ -1,0 +1,14 @@
+//! Membership and ownership. The ring manager writes this node's cluster state. The gossip agent spreads it and tracks
+//! which members are up. The other modules join or create a cluster, introduce members to each other, and carry out
+//! changes by operators.
+
+pub mod administration;
+pub mod claimant;
+pub mod founding;
+pub mod gossip_agent;
+pub mod introduction;
+pub mod joining;
+pub mod metadata_manager;
+pub(crate) mod plan_status;
+pub mod ring_manager;
+pub mod twin;

@@ -1,0 +1,24 @@
+//! What decides whether the replicas of this node are complete.
+
+use arc_swap::ArcSwap;
+use ringwork_core::ids::Partition;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// Written by the gossip agent and the ring manager, and read by vnodes and the handoff manager.
+#[derive(Default)]
+pub struct CompletenessState {
+    /// The completeness epoch: how often all replicas of this node became incomplete. Raised before any other node can
+    /// see this node as up again.
+    pub epoch: AtomicU64,
+    /// How often a member came back in a new life. What it took in as hints for this node is then unknown.
+    pub returns: AtomicU64,
+    /// How often a member was found silent or restarted, this node included. It may have lost copies of writes.
+    pub failures: AtomicU64,
+    /// Other nodes have been told, or are being told, that this node stops. From then on no replica here is complete.
+    pub leaving: AtomicBool,
+    /// Partitions of this node for which other members may have hints, as last published by the ring manager.
+    pub maybe_hinted: ArcSwap<BTreeSet<Partition>>,
+    /// The life of this node as the failure detector announces it.
+    pub generation: AtomicU64,
+}

@@ -1,0 +1,109 @@
+//! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
+//! do not.
+
+use crate::context::backlog::Backlogs;
+use crate::context::entity_hooks::EntityHooks;
+use crate::context::links::Links;
+use crate::context::quarantine::Quarantine;
+use crate::context::receipts::Receipts;
+use crate::context::tells::TellQueues;
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::outbox::{Action, Delivery, Job};
+use ringwork_core::ring::RingSize;
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::post::Later;
+use serde::{Deserialize, Serialize};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+/// The message with the result of an effect, if it has one. The error says why the attempt has failed.
+pub(crate) type Attempted = Result<Option<Action>, String>;
+
+/// Carries out an effect that a key has started.
+pub type RunEffect = Box<dyn Fn(&[u8], Delivery) -> Later<Attempted> + Send + Sync>;
+/// Makes the message that tells a key why its effect was given up.
+pub type AnswerFailure = Box<dyn Fn(&[u8], &Action, String) -> Result<Action, String> + Send + Sync>;
+
+/// An effect without its type.
+pub struct HostedEffect {
+    pub run: RunEffect,
+    pub answer_failure: Option<AnswerFailure>,
+    pub timeout: Duration,
+    pub attempts: u32,
+}
+
+/// Items of one replica, in the order of their keys.
+#[derive(Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Page {
+    /// See [`crate::backup::rows`].
+    pub rows: Blob,
+    /// The key with which the next page begins; `None` at the end.
+    pub next: Option<Blob>,
+}
+
+/// A service without its type parameter. Services without an outbox refuse or ignore all of this.
+pub trait Reachable: Any + Send + Sync {
+    /// Has the module handle a timer or message.
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>>;
+    /// Up to `most` jobs on this node whose last attempt has failed, and that are `wanted`. It reads from the disk.
+    fn failing(&self, wanted: &dyn Fn(&Job) -> bool, most: usize) -> Result<Vec<Job>, String>;
+    /// Writes a job to its replicas. Returns whether a quorum has confirmed it.
+    fn write(self: Arc<Self>, job: Job) -> Later<bool>;
+    /// See [`crate::backup::read`]. `size` has the bytes, and whether a first item may exceed them. It reads from the
+    /// disk.
+    fn read_items(&self, partition: Partition, from: &[u8], size: (usize, bool)) -> Result<Page, String>;
+    /// The partition in which the preference list of each encoded item begins.
+    fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String>;
+    /// Merges encoded items into a replica on this node.
+    fn merge_items(
+        self: Arc<Self>,
+        to: Partition,
+        held: Ownership,
+        items: Vec<Bytes>,
+    ) -> Later<Result<(), String>>;
+    /// Begins to carry out jobs, on the calling thread.
+    fn start_jobs(self: Arc<Self>);
+}
+
+/// The services and effects of a node by name, with the counters of their jobs.
+#[derive(Default)]
+pub struct Modules {
+    pub services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,
+    pub effects: OnceLock<BTreeMap<&'static str, HostedEffect>>,
+    /// The attempts of jobs that this node has made, those that failed, and the jobs that it has given up.
+    pub(crate) attempts: AtomicU64,
+    pub(crate) failures: AtomicU64,
+    pub(crate) given_up: AtomicU64,
+    pub(crate) backlogs: Backlogs,
+    pub quarantine: Quarantine,
+    /// The stored entries that the running actors cannot read.
+    pub(crate) entries_unreadable: AtomicU64,
+    /// The messages to actors that this node still has to deliver.
+    pub(crate) tells: TellQueues,
+    pub links: Links,
+    pub(crate) receipts: Receipts,
+    /// They hold the node, so the stop removes them.
+    pub entity_hooks: ArcSwapOption<EntityHooks>,
+}
+
+impl Modules {
+    pub fn named(&self, service: &str) -> Option<Arc<dyn Reachable>> {
+        self.services.get()?.get(service)?.upgrade()
+    }
+
+    pub(crate) fn effect(&self, action: &Action) -> Option<&HostedEffect> {
+        self.effects.get()?.get(action.name.as_str()).filter(|_| action.service.is_empty())
+    }
+
+    pub fn all(&self) -> Vec<(&'static str, Arc<dyn Reachable>)> {
+        let all = self.services.get().into_iter().flatten();
+        all.filter_map(|(name, service)| Some((*name, service.upgrade()?))).collect()
+    }
+}

@@ -1,0 +1,25 @@
+//! What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+
+#![allow(missing_docs)]
+
+pub use crate::draw::Draw;
+pub use crate::replication::job_owner::JobOwner;
+
+pub mod features {
+    pub use crate::cluster::metadata::features::later::*;
+}
+
+pub mod integrity {
+    pub use crate::module::store::integrity::*;
+}
+
+pub mod quarantine {
+    pub use crate::module::quarantine::*;
+}
+
+pub mod shares {
+    pub use crate::module::shares::*;
+}
+
+/// How long a claim of a job lasts.
+pub const CLAIM_LASTS_MS: u64 = crate::module::outbox::CLAIM_LASTS_MS;

@@ -1,0 +1,319 @@
+//! Finds the leader of a group, and repeats a task until it has an answer. This module decides when a call is refused,
+//! and when its outcome is unknown: as soon as one attempt may have been carried out.
+
+use crate::call::protocol::{
+    Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, Task,
+};
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::disk::GroupId;
+use crate::store::placement::{self, GROUPS_MAX};
+use crate::store::rows::Address;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
+use ringwork_net::{Channel, Incoming, LinkError, SendError, families};
+use ringwork_platform::locks::locked;
+use ringwork_platform::post::Permits;
+use ringwork_platform::time::Moment;
+use ringwork_runtime::node::NodeCore;
+use serde::de::DeserializeOwned;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+/// The usual deadline of a task.
+pub(crate) const WITHIN: Duration = Duration::from_secs(10);
+/// After this time without an answer the other voters are asked, and they check their leader.
+const DOUBT_AFTER: Duration = Duration::from_millis(300);
+const DOUBT_EVERY: Duration = Duration::from_millis(100);
+/// All callers on a node share one search for each group.
+const SEARCH_EVERY: Duration = Duration::from_millis(25);
+const SEARCH_WITHIN: Duration = Duration::from_secs(3);
+/// Each so many searches ask all members, because the group may not have moved to its intended nodes yet.
+const WIDE_SEARCH_EVERY: u32 = 4;
+/// How long a call waits for a majority to come back.
+const REFUSE_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Route {
+    leader: NodeId,
+    term: u64,
+    /// The node that knew of the leader. It passes tasks on if there is no direct connection.
+    informant: NodeId,
+}
+
+#[derive(Default)]
+struct Search {
+    route: Option<Route>,
+    next_at: Moment,
+    count: u32,
+    /// Why there is no leader, and when that was said.
+    obstacle: Option<(String, Moment)>,
+}
+
+/// Serves a request on this node.
+pub(crate) type ServeHere = Box<dyn Fn(Request, ReplyTo) + Send + Sync>;
+
+pub(crate) struct Caller {
+    pub(crate) node: Arc<NodeCore>,
+    /// One for each follower of events.
+    pub(crate) followers: Arc<Permits>,
+    serve_here: ServeHere,
+    searches: Vec<Mutex<Search>>,
+}
+
+impl Caller {
+    pub(crate) fn new(node: Arc<NodeCore>, serve_here: ServeHere) -> Self {
+        let searches = (0..GROUPS_MAX).map(|_| Mutex::default()).collect();
+        Self { followers: Permits::new(node.limits.watchers_max), node, serve_here, searches }
+    }
+
+    pub(crate) fn new_id(&self) -> CallId {
+        CallId::of(self.node.stamp_above(HybridTime::default()))
+    }
+
+    pub(crate) fn group_of(&self, address: &Address) -> GroupId {
+        placement::group_of(address, self.node.ring.load().size())
+    }
+
+    pub(crate) fn groups(&self) -> std::ops::Range<GroupId> {
+        placement::groups(self.node.ring.load().size())
+    }
+
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        self.node.ring.load().state().members().map(|(node, _)| node).collect()
+    }
+
+    pub(crate) fn names(&self, nodes: &[NodeId]) -> String {
+        Vec::from_iter(nodes.iter().map(|node| self.node.name_of(*node))).join(", ")
+    }
+
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        node == self.node.id
+            || self.node.ring.load().availability(node) != Availability::Down
+                && self.node.network().is_some_and(|network| network.is_connected(node, Channel::Request))
+    }
+
+    /// Sends a request to a node, which can be this one.
+    pub(crate) fn send(&self, to: NodeId, request: Request, within: Duration, reply: ReplyTo) {
+        if to == self.node.id {
+            return (self.serve_here)(request, reply);
+        }
+        let Some(network) = self.node.network() else { return reply.send(Err(Fault::NotLeader)) };
+
+        // The network drops its callback if it sends nothing, which would count as a lost answer.
+        let reply = Arc::new(Mutex::new(reply));
+        let for_network = reply.clone();
+        let on_reply = move |incoming: Result<Incoming, LinkError>| {
+            let reply = std::mem::take(&mut *locked(&for_network));
+            reply.send(match incoming {
+                Ok(incoming) => codec::decode(&incoming.body).unwrap_or(Err(Fault::NoAnswer)),
+                Err(LinkError::Unsent) => Err(Fault::NotLeader),
+                Err(_) => Err(Fault::NoAnswer),
+            });
+        };
+        let encode = |out: &mut Vec<u8>| codec::encode_into(&request, out);
+        let sent = network.request(
+            to,
+            Channel::Request,
+            families::GROUPS,
+            families::VERSION,
+            within,
+            encode,
+            on_reply,
+        );
+        if let Err(error) = sent {
+            let reply = std::mem::take(&mut *locked(&reply));
+            reply.send(Err(if matches!(error, SendError::Full) { Fault::Busy } else { Fault::NotLeader }));
+        }
+    }
+
+    fn begin(&self, to: NodeId, request: Request, within: Duration) -> oneshot::Receiver<Answer> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(to, request, within, ReplyTo::new(|answer| drop(sender.send(answer))));
+        receiver
+    }
+
+    /// Asks one node, once.
+    pub(crate) async fn ask_node<T: DeserializeOwned>(
+        &self,
+        to: NodeId,
+        request: Request,
+        within: Duration,
+    ) -> Result<T, Fault> {
+        let answer = timeout(within, self.begin(to, request, within)).await;
+        Ok(codec::decode(&answer.ok().and_then(Result::ok).ok_or(Fault::NoAnswer)??)?)
+    }
+
+    fn search(&self, group: GroupId) -> MutexGuard<'_, Search> {
+        locked(&self.searches[usize::from(group)])
+    }
+
+    pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.search(group).route.map(|route| route.leader)
+    }
+
+    fn without_majority(&self, group: GroupId, missing: &[NodeId]) -> String {
+        format!(
+            "group {group} has no majority: its replicas on {} are lost or do not answer",
+            self.names(missing)
+        )
+    }
+
+    /// Asks the voters for their leader. Their answers change the route.
+    fn look_for_leader(self: &Arc<Self>, group: GroupId, pause: Duration) {
+        let now = self.node.clock.moment();
+        let mut search = self.search(group);
+        if now < search.next_at {
+            return;
+        }
+        search.next_at = now + pause;
+        search.count = search.count.wrapping_add(1);
+
+        let intended = placement::intended(self.node.ring.load().state(), group, self.node.quorum.n_val);
+        if !intended.iter().any(|node| self.reaches(*node)) {
+            search.obstacle = Some((self.without_majority(group, &intended), now));
+        }
+        let asked = if search.count.is_multiple_of(WIDE_SEARCH_EVERY) { self.members() } else { intended };
+        drop(search);
+
+        for node in asked {
+            let caller = Arc::downgrade(self);
+            let reply = ReplyTo::new(move |answer| {
+                _ = caller.upgrade().map(|caller| caller.learn(group, node, answer))
+            });
+            self.send(
+                node,
+                Request::Replica { group, order: Order::Status { doubts: true } },
+                SEARCH_WITHIN,
+                reply,
+            );
+        }
+    }
+
+    fn learn(&self, group: GroupId, informant: NodeId, answer: Answer) {
+        let mut search = self.search(group);
+        let obstacle = match answer.and_then(|status| Ok(codec::decode(&status)?)) {
+            Ok(Some(ReplicaStatus { leader: Some(leader), term, .. })) => {
+                if search.route.is_none_or(|known| known.term < term) {
+                    search.route = Some(Route { leader, term, informant });
+                }
+                return search.obstacle = None;
+            }
+            Ok(Some(status)) if !status.missing.is_empty() => self.without_majority(group, &status.missing),
+            Err(Fault::Error(error)) => error.to_string(),
+            _ => return,
+        };
+        search.obstacle = Some((obstacle, self.node.clock.moment()));
+    }
+
+    /// Waits for the leader's answer, unless the group gets another leader first.
+    async fn attempt(
+        self: &Arc<Self>,
+        group: GroupId,
+        route: Route,
+        task: &Task,
+        deadline: Moment,
+    ) -> Answer {
+        let left = || deadline.saturating_sub(self.node.clock.moment());
+        let Route { leader, informant, .. } = route;
+        let to = if self.reaches(leader) { leader } else { informant };
+        let within = left();
+        let mut answer =
+            self.begin(to, Request::Leader { leader, group, within, task: task.clone() }, within);
+
+        let is_held = matches!(task, Task::Read(Read::Events { after: Some(_), .. }));
+        let mut patience = if is_held { EVENTS_WAIT + 2 * DOUBT_AFTER } else { DOUBT_AFTER };
+        loop {
+            if let Ok(answer) = timeout(patience.min(left()), &mut answer).await {
+                return answer.unwrap_or(Err(Fault::NoAnswer));
+            }
+            let known = self.search(group).route;
+            if left().is_zero()
+                || known.is_some_and(|known| known.leader != leader && known.term > route.term)
+            {
+                return Err(Fault::NoAnswer);
+            }
+            self.look_for_leader(group, DOUBT_EVERY);
+            patience = DOUBT_EVERY;
+        }
+    }
+
+    /// Has the leader of a group carry out a task.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        group: GroupId,
+        mut task: Task,
+        within: Duration,
+    ) -> Result<Blob, EntityError> {
+        let begun = self.node.clock.moment();
+        let writes = !matches!(
+            task,
+            Task::Read(_) | Task::Copy(_) | Task::Call(Call { identity: Identity::Read, .. })
+        );
+        let mut may_be_done = false;
+        let mut pause = Duration::from_millis(1);
+
+        let error = loop {
+            let route = self.search(group).route;
+            let answer = match route {
+                Some(route) => self.attempt(group, route, &task, begun + within).await,
+                None => Err(Fault::NotLeader),
+            };
+            match (answer, &mut task) {
+                (Ok(reply), _) => return Ok(reply),
+                (Err(Fault::Error(error)), _) if error.is_final() => return Err(error),
+                (Err(Fault::Error(error)), _) if error.is_quarantined() => break error,
+                // An earlier attempt may have a receipt, so wait until the leader has room to look.
+                (Err(Fault::Error(EntityError::Refused(_))), _) if may_be_done => {}
+                (Err(Fault::Error(error)), _) => break error,
+                (Err(Fault::Busy), _) => {}
+                // No attempt has run, so only this node's clock is behind.
+                (
+                    Err(Fault::ReceiptExpired(horizon)),
+                    Task::Call(Call { identity: Identity::Call(id), .. }),
+                ) if !may_be_done => {
+                    *id = CallId::of(self.node.stamp_above(horizon.time()));
+                }
+                (Err(Fault::ReceiptExpired(_)), _) => {
+                    break EntityError::Failed(
+                        "it is too old to tell whether it has been delivered".to_owned(),
+                    );
+                }
+                (Err(fault @ (Fault::NotLeader | Fault::NoAnswer)), _) => {
+                    may_be_done |= writes && matches!(fault, Fault::NoAnswer);
+                    self.search(group).route.take_if(|known| Some(*known) == route);
+                    self.look_for_leader(group, SEARCH_EVERY);
+                }
+            }
+
+            let now = self.node.clock.moment();
+            let is_late = now + pause >= begun + within;
+            let obstacle = self.search(group).obstacle.clone();
+            match obstacle.filter(|(_, at)| now < *at + DOUBT_AFTER && route.is_none()) {
+                Some((why, _)) if is_late || !may_be_done && now >= begun + REFUSE_AFTER => {
+                    break EntityError::Refused(why);
+                }
+                _ if is_late => {
+                    break EntityError::Refused(format!("group {group} has no leader that answers in time"));
+                }
+                _ => sleep(pause).await,
+            }
+            pause = (pause * 2).min(SEARCH_EVERY);
+        };
+        Err(if may_be_done && !planted(Mutant::RefuseAfterProposal) { EntityError::Unknown } else { error })
+    }
+
+    pub(crate) async fn read<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        group: GroupId,
+        read: Read,
+    ) -> Result<T, EntityError> {
+        Ok(codec::decode(&self.run(group, Task::Read(read), WITHIN).await?)?)
+    }
+}

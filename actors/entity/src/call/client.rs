@@ -1,0 +1,334 @@
+//! How a program calls entities, and follows their events.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::encoding::encode;
+use crate::call::entity::{Entity, Message, Target, Value};
+use crate::call::inner_calls::{Begun, Digests, Origin};
+use crate::call::protocol::{Call, Events, Identity, Read, Task};
+use crate::call::state::for_digest;
+use crate::error::EntityError;
+use crate::store::rows::Address;
+use futures_util::future::BoxFuture;
+use ringwork_core::module::entries::decode;
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::post::Permit;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha1::{Digest, Sha1};
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// Receipts are kept for longer than this.
+pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
+
+/// An idempotency key, with the arguments that are compared in place of the encoded ones.
+type Once = (String, Option<serde_json::Value>);
+
+/// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
+pub struct Entities<E> {
+    pub(crate) caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
+    entity: PhantomData<fn() -> E>,
+}
+
+impl<E> Clone for Entities<E> {
+    fn clone(&self) -> Self {
+        Self { caller: self.caller.clone(), origin: self.origin.clone(), entity: PhantomData }
+    }
+}
+
+impl<E: Entity> Entities<E> {
+    pub(crate) fn new(caller: Arc<Caller>) -> Self {
+        Self::within_method(caller, None)
+    }
+
+    pub(crate) fn within_method(caller: Arc<Caller>, origin: Option<Arc<Origin>>) -> Self {
+        Self { caller, origin, entity: PhantomData }
+    }
+
+    /// The entity with this key. It has a method for each of its calls, which returns a [`Request`].
+    pub fn at(&self, key: impl AsRef<str>) -> E::Client<Key> {
+        E::client(self.key(key.as_ref()))
+    }
+
+    pub(crate) fn key(&self, key: &str) -> Key {
+        Key {
+            caller: self.caller.clone(),
+            origin: self.origin.clone(),
+            address: Address::new(E::NAME, key.as_bytes()),
+        }
+    }
+
+    /// The events of a key that follow the one with the id `after`; with `None`, those from now on.
+    pub async fn follow(&self, key: &str, after: Option<u64>) -> Result<Follower, EntityError> {
+        Follower::begin(self.key(key), after).await
+    }
+}
+
+/// A key to which calls are sent.
+pub struct Key {
+    origin: Option<Arc<Origin>>,
+    caller: Arc<Caller>,
+    address: Result<Address, EntityError>,
+}
+
+impl Target for Key {
+    type Output<R> = Request<R>;
+
+    fn take<M: Message>(self, message: M) -> Request<M::Reply> {
+        let call = self.address.and_then(|address| {
+            let arguments = encode(&message)?;
+            EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
+            let identity = if M::WRITES { Identity::Call(self.caller.new_id()) } else { Identity::Read };
+            Ok(Call {
+                address,
+                method: M::NAME.to_owned(),
+                arguments: arguments.into(),
+                user: None,
+                identity,
+            })
+        });
+        let Self { caller, origin, .. } = self;
+        Request { caller, origin, call, once: None, within: WITHIN, is_declined: M::is_declined }
+    }
+}
+
+/// A call that is sent when it is awaited. It takes effect at most once.
+#[must_use = "a call is sent when it is awaited"]
+pub struct Request<R> {
+    caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
+    call: Result<Call, EntityError>,
+    once: Option<Once>,
+    within: Duration,
+    is_declined: fn(&R) -> bool,
+}
+
+impl<R> Request<R> {
+    /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
+    pub fn once(self, idempotency_key: impl Into<String>) -> Self {
+        Self { once: Some((idempotency_key.into(), None)), ..self }
+    }
+
+    /// The arguments as the client has written them are the same for all versions, and sets have an order there.
+    pub(crate) fn once_as_written(self, idempotency_key: String, arguments: serde_json::Value) -> Self {
+        Self { once: Some((idempotency_key, Some(arguments))), ..self }
+    }
+
+    /// Sets the deadline: 10 seconds by default, and up to 90.
+    pub fn within(self, within: Duration) -> Self {
+        Self { within, ..self }
+    }
+
+    /// Names the user for whom the call is made. The method gets it from its context.
+    pub fn by(mut self, user: Option<&str>) -> Self {
+        if let Ok(call) = &mut self.call {
+            call.user = user.map(str::to_owned);
+        }
+        self
+    }
+}
+
+/// Equal calls have equal digests, also with hash maps, and after the method has gained an optional argument.
+fn digest(method: &str, user: Option<&str>, mut arguments: serde_json::Value) -> [u8; 20] {
+    arguments.sort_all_objects();
+    if let Some(fields) = arguments.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    Sha1::digest(serde_json::json!([method, user, arguments]).to_string()).into()
+}
+
+/// `run_ms` is the time since the calling method has begun.
+fn digests(call: &Call, run_ms: RangeInclusive<u64>) -> Digests {
+    let (method, user, mut arguments) = (&call.method, call.user.as_deref(), for_digest(&call.arguments));
+    let whole = digest(method, user, arguments.clone());
+    let without_user = if user.is_some() { digest(method, None, arguments.clone()) } else { whole };
+
+    let has_time = hide_times(&mut arguments, &run_ms);
+    Digests {
+        whole,
+        without_user,
+        without_time: if has_time { digest(method, user, arguments) } else { whole },
+    }
+}
+
+/// Replaces the numbers that are such a time in milliseconds or seconds. Returns whether there was one.
+fn hide_times(value: &mut serde_json::Value, run_ms: &RangeInclusive<u64>) -> bool {
+    let seconds = run_ms.start() / 1000..=run_ms.end() / 1000;
+    let hide = |found, value| hide_times(value, run_ms) || found;
+    match value {
+        serde_json::Value::Array(elements) => elements.iter_mut().fold(false, hide),
+        serde_json::Value::Object(fields) => fields.values_mut().fold(false, hide),
+        _ if value.as_u64().is_some_and(|time| run_ms.contains(&time) || seconds.contains(&time)) => {
+            *value = "\0now".into();
+            true
+        }
+        _ => false,
+    }
+}
+
+/// A reply, and the place of its call among those of its method.
+type Sent = (Blob, Option<usize>);
+
+fn send(
+    caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
+    mut call: Call,
+    once: Option<Once>,
+    within: Duration,
+) -> BoxFuture<'static, Result<Sent, EntityError>> {
+    Box::pin(async move {
+        if within > WITHIN_MAX {
+            return Err(EntityError::Wrong(format!(
+                "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
+            )));
+        }
+        let group = caller.group_of(&call.address);
+        match (once, origin, &call.identity) {
+            (Some((name, written)), _, Identity::Call(_)) => {
+                EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
+                let arguments = written.unwrap_or_else(|| for_digest(&call.arguments));
+                call.identity = Identity::Once(name, digest(&call.method, call.user.as_deref(), arguments));
+            }
+            (None, Some(origin), Identity::Call(_)) => {
+                return Box::pin(send_inner(&caller, &origin, call, within)).await;
+            }
+            _ => {}
+        }
+        Ok((caller.run(group, Task::Call(call), within).await?, None))
+    })
+}
+
+async fn send_inner(
+    caller: &Arc<Caller>,
+    origin: &Origin,
+    mut call: Call,
+    within: Duration,
+) -> Result<Sent, EntityError> {
+    let clock = &caller.node.clock;
+    let (deadline, now_ms) = (clock.moment() + within, clock.wall_ms());
+    let digests = digests(&call, origin.begun_ms..=now_ms);
+    let begun = tokio::time::timeout(within, origin.begin(&mut call, digests, now_ms)).await;
+    let place = match begun.map_err(|_| EntityError::Unknown)?? {
+        Begun::Replied(reply) => return Ok((reply, None)),
+        Begun::Send(place) => place,
+    };
+
+    let (group, within) = (caller.group_of(&call.address), deadline.saturating_sub(clock.moment()));
+    let reply = caller.run(group, Task::Call(call), within).await;
+    Ok((reply.map_err(|error| origin.note_error(place, error))?, Some(place)))
+}
+
+impl<R: Value> Request<R> {
+    /// The inner error says that the call has run, and why its reply cannot be read.
+    pub(crate) async fn reply(self) -> Result<Result<R, String>, EntityError> {
+        let call = self.call?;
+        let is_read = matches!(call.identity, Identity::Read);
+        let (encoded, place) = send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
+        let reply = decode(&encoded).map_err(|error| {
+            tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
+            format!("the reply cannot be read; has its type changed? {error}")
+        });
+
+        match (self.origin, place, reply) {
+            (_, _, Err(why)) if is_read => Err(EntityError::Failed(why)),
+            (Some(origin), Some(place), Ok(reply)) => {
+                origin.note_reply(place, &encoded, (self.is_declined)(&reply));
+                Ok(Ok(reply))
+            }
+            (origin, _, reply) => {
+                origin.filter(|_| is_read).inspect(|origin| origin.note_read(&encoded));
+                Ok(reply)
+            }
+        }
+    }
+}
+
+impl<R: Value> IntoFuture for Request<R> {
+    type Output = Result<R, EntityError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        // After a write, every other error would promise that nothing has changed.
+        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
+    }
+}
+
+/// An event of a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// The events of a key are numbered from 1, without gaps.
+    pub id: u64,
+    /// What was published.
+    pub json: String,
+}
+
+impl Event {
+    /// Reads the JSON.
+    pub fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        serde_json::from_str(&self.json)
+    }
+}
+
+/// Gets each event of a key once, and in order.
+pub struct Follower {
+    caller: Arc<Caller>,
+    address: Address,
+    last_id: u64,
+    received: VecDeque<Blob>,
+    _permit: Permit,
+}
+
+impl Follower {
+    pub(crate) async fn begin(key: Key, after: Option<u64>) -> Result<Self, EntityError> {
+        let Key { caller, address, .. } = key;
+        let too_many = || {
+            caller.node.telemetry.requests_overloaded.increment();
+            EntityError::Refused("this node has as many followers as http.streams_max allows".to_owned())
+        };
+        let _permit = caller.followers.take().ok_or_else(too_many)?;
+
+        let last_id = after.unwrap_or_default();
+        let mut follower = Self { caller, address: address?, last_id, received: VecDeque::new(), _permit };
+        if after.is_none() {
+            follower.fetch(None).await?;
+        }
+        Ok(follower)
+    }
+
+    async fn fetch(&mut self, after: Option<u64>) -> Result<(), EntityError> {
+        let read = Read::Events { address: self.address.clone(), after };
+        let read = self.caller.read(self.caller.group_of(&self.address), read).await;
+        if let Err(EntityError::Behind { newest }) = read {
+            self.last_id = newest;
+        }
+
+        let Events { after, events } = read?;
+        self.last_id = after;
+        self.received = events.into();
+        Ok(())
+    }
+
+    /// The id after which the next event follows.
+    pub fn last_id(&self) -> u64 {
+        self.last_id
+    }
+
+    /// Waits for the next event. After a refusal, or if the future is dropped, it can be called again without a loss.
+    /// After [`EntityError::Behind`] it goes on behind the newest event.
+    pub async fn next(&mut self) -> Result<Event, EntityError> {
+        loop {
+            if let Some(json) = self.received.pop_front() {
+                self.last_id += 1;
+                return Ok(Event { id: self.last_id, json: String::from_utf8_lossy(&json).into_owned() });
+            }
+            self.fetch(Some(self.last_id)).await?;
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! What a method can do besides changing its state. All of it is collected, and stored together with the state.
+
+use crate::call::caller::Caller;
+use crate::call::client::Entities;
+use crate::call::encoding::check_nesting;
+use crate::call::entity::{Entity, TimerCall};
+use crate::call::inner_calls::Origin;
+use crate::call::protocol::Call;
+use crate::error::EntityError;
+use crate::store::rows::KEY_BYTES_MAX;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::{Effect, Job, Outgoing, Starter};
+use serde::Serialize;
+use std::any::{Any, TypeId, type_name};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const EVENT_BYTES_MAX: usize = 64 * 1024;
+/// For the events, timers, messages and effects of one call together.
+const EFFECTS_MAX: usize = 1000;
+const EFFECTS_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The shared values of one thread, by their types.
+pub(crate) type SharedValues = Rc<BTreeMap<TypeId, Rc<dyn Any>>>;
+
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub(crate) events: Vec<String>,
+    /// A timer that is done has been cancelled.
+    pub(crate) jobs: Vec<Job>,
+    pub(crate) deletes: bool,
+}
+
+/// The surroundings of a call. A method gets it by taking `&Context` or `&mut Context` after `self`.
+///
+/// Nothing happens unless the call succeeds. Going past a limit makes it fail.
+pub struct Context {
+    key: String,
+    user: Option<String>,
+    now_ms: u64,
+    starter: Starter,
+    caller: Option<Arc<Caller>>,
+    origin: Option<Arc<Origin>>,
+    shared: SharedValues,
+    effects: Effects,
+    bytes: usize,
+    error: Option<EntityError>,
+}
+
+impl Context {
+    pub(crate) fn new(
+        call: &Call,
+        origin: Option<Arc<Origin>>,
+        caller: &Arc<Caller>,
+        shared: SharedValues,
+    ) -> Self {
+        let context =
+            Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
+        Self { user: call.user.clone(), origin, caller: Some(caller.clone()), ..context }
+    }
+
+    fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
+        Self {
+            key: key.to_owned(),
+            user: None,
+            now_ms,
+            starter: Starter::new(id, now_ms),
+            caller: None,
+            origin: None,
+            shared,
+            effects: Effects::default(),
+            bytes: 0,
+            error: None,
+        }
+    }
+
+    pub(crate) fn finish(self) -> Result<Effects, EntityError> {
+        self.error.map_or(Ok(self.effects), Err)
+    }
+
+    /// The key of this entity.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// The user who has logged in for this call; `None` in an open cluster, and for timers and messages.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    /// When the call began, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The shared value or the settings of this type. It panics if the program has registered none.
+    pub fn shared<T: Any>(&self) -> Rc<T> {
+        let value = self.shared.get(&TypeId::of::<T>()).and_then(|value| value.clone().downcast().ok());
+        value.unwrap_or_else(|| panic!("no {} is shared: register it with `.shared(|| …)`", type_name::<T>()))
+    }
+
+    /// For an `async` method that waits for the reply of another key. That call stays done even if this one fails,
+    /// and takes effect once however often this one runs. It panics in a test without a node.
+    pub fn entities<E: Entity>(&self) -> Entities<E> {
+        let Some(caller) = &self.caller else {
+            panic!("calls to other keys need a node: use the simulation")
+        };
+        Entities::within_method(caller.clone(), self.origin.clone())
+    }
+
+    /// Counts an event or a job against the limits, and remembers the first error.
+    fn admit<T>(&mut self, sized: Result<(T, usize), EntityError>) -> Option<T> {
+        let admitted = sized.and_then(|(effect, bytes)| {
+            self.bytes += bytes;
+            let count = self.effects.events.len() + self.effects.jobs.len() + 1;
+            EntityError::limit("events, timers, messages and effects in one call", count, EFFECTS_MAX)?;
+            EntityError::limit(
+                "bytes of events, timers, messages and effects",
+                self.bytes,
+                EFFECTS_BYTES_MAX,
+            )?;
+            Ok(effect)
+        });
+        admitted.map_err(|error| _ = self.error.get_or_insert(error)).ok()
+    }
+
+    fn add_job(&mut self, job: Result<Job, String>) {
+        let job = self.admit(job.map_err(EntityError::Wrong).and_then(|job| {
+            let (key_bytes, bytes) =
+                job.action().map_or((0, 0), |action| (action.key.len(), action.body.len()));
+            EntityError::limit("bytes in a key", key_bytes, KEY_BYTES_MAX)?;
+            Ok((job, bytes))
+        }));
+        self.effects.jobs.extend(job);
+    }
+
+    /// Publishes an event to the followers of this key, as JSON.
+    pub fn publish(&mut self, event: impl Serialize) {
+        let json = check_nesting(&event).and_then(|()| {
+            serde_json::to_string(&event)
+                .map_err(|error| EntityError::Failed(format!("an event is no JSON: {error}")))
+        });
+        let json = self.admit(json.and_then(|json| {
+            let bytes = json.len();
+            EntityError::limit("bytes in an event", bytes, EVENT_BYTES_MAX).map(|()| (json, bytes))
+        }));
+        self.effects.events.extend(json);
+    }
+
+    /// Sends a message: see [`Entity::to`]. At an entity it takes effect exactly once.
+    pub fn send(&mut self, message: Outgoing) {
+        let job = self.starter.message(self.key.as_bytes(), message);
+        self.add_job(job);
+    }
+
+    /// Starts work outside the cluster. It happens at least once.
+    pub fn start(&mut self, effect: impl Effect) {
+        match check_nesting(&effect) {
+            Ok(()) => self.send(Outgoing::effect(&effect)),
+            Err(error) => _ = self.error.get_or_insert(error),
+        }
+    }
+
+    /// Makes a call to this key after the delay, exactly once: see [`Entity::later`]. It replaces a timer of this name.
+    pub fn set_timer(&mut self, name: &str, delay: Duration, call: TimerCall) {
+        self.change_timer(name, Some((delay, call.0)));
+    }
+
+    /// Removes a timer, if there is one of this name.
+    pub fn cancel_timer(&mut self, name: &str) {
+        self.change_timer(name, None);
+    }
+
+    fn change_timer(&mut self, name: &str, set: Option<(Duration, Outgoing)>) {
+        let name = Starter::timer_name(self.key.as_bytes(), name);
+        self.add_job(name.and_then(|name| self.starter.timer(name, self.starter.id(), set)));
+    }
+
+    /// Deletes the state and all timers of this key when the call ends. The next call begins with the default.
+    pub fn delete(&mut self) {
+        self.effects.deletes = true;
+    }
+}
+
+/// For unit tests, which call methods directly.
+impl Context {
+    /// A context without a node.
+    pub fn for_test(key: &str, now_ms: u64) -> Self {
+        Self::without_node(key, CallId::default(), now_ms, SharedValues::default())
+    }
+
+    /// Adds a shared value.
+    pub fn with_shared<T: Any>(mut self, value: T) -> Self {
+        Rc::make_mut(&mut self.shared).insert(TypeId::of::<T>(), Rc::new(value));
+        self
+    }
+
+    /// Names the user.
+    pub fn with_user(self, user: &str) -> Self {
+        Self { user: Some(user.to_owned()), ..self }
+    }
+
+    /// What the methods have asked for, one line each, such as `send accounts/bob deposit {"cents":5}`. Events come
+    /// first.
+    pub fn recorded(&self) -> Vec<String> {
+        let job = |job: &Job| {
+            let timer = job.name().timer();
+            let Some(action) = job.action() else { return format!("cancel {}", timer.unwrap_or_default()) };
+            let call = format!("{} {}", action.name, crate::call::state::shown(&action.body));
+            let delay = Duration::from_millis(job.due_ms().unwrap_or(u64::MAX) - self.now_ms);
+            match timer {
+                Some(timer) => format!("timer {timer} in {delay:?} {call}"),
+                None if action.service.is_empty() => format!("start {call}"),
+                None => format!("send {}/{} {call}", action.service, String::from_utf8_lossy(&action.key)),
+            }
+        };
+
+        let events = self.effects.events.iter().map(|json| format!("publish {json}"));
+        let deletion = self.effects.deletes.then(|| "delete".to_owned());
+        let error = self.error.as_ref().map(|error| format!("fail: {error}"));
+        events.chain(self.effects.jobs.iter().map(job)).chain(deletion).chain(error).collect()
+    }
+}

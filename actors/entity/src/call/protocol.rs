@@ -1,0 +1,259 @@
+//! What nodes send each other about entities.
+
+use crate::error::EntityError;
+use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
+use crate::store::disk::{GroupId, Page};
+use crate::store::rows::Address;
+use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::Job;
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, codec};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a leader holds a request for events while there are none.
+pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
+
+/// The first voters of all groups. A cluster decides this once, and every member stores it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Creation {
+    pub(crate) id: u64,
+    /// The number of voters that a group should have.
+    pub(crate) copies: usize,
+    /// The first replicas have the ids of their disks.
+    pub(crate) voters: Vec<Members>,
+}
+
+impl Wire for Creation {}
+
+/// How many rounds a disk has synced. A disk that has fewer than another node has heard of was rolled back.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) disk: u64,
+    pub(crate) rounds: u64,
+}
+
+/// The Raft messages of one round for one node. It has no reply.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Frame {
+    pub(crate) creation: u64,
+    pub(crate) progress: Progress,
+    pub(crate) messages: Vec<(GroupId, Message)>,
+}
+
+/// Each variant names the type of its reply.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// [`Greeting`]
+    Greet {
+        disk: u64,
+        is_creating: bool,
+    },
+    /// The receiver passes it on if it is not the `leader`.
+    Leader {
+        leader: NodeId,
+        group: GroupId,
+        within: Duration,
+        task: Task,
+    },
+    Replica {
+        group: GroupId,
+        order: Order,
+    },
+    /// [`Page`]
+    ReadSnapshot {
+        id: u64,
+        group: GroupId,
+        from: Blob,
+        bytes: usize,
+    },
+    /// `()`
+    KeepSnapshot {
+        id: u64,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(crate) disk: u64,
+    /// The most rounds that this node has heard of the asking disk.
+    pub(crate) your_rounds: u64,
+    pub(crate) creation: Option<Creation>,
+    pub(crate) members: Vec<NodeId>,
+    /// It has a creation that is not on its disk yet.
+    pub(crate) is_storing: bool,
+    pub(crate) may_change_cluster: bool,
+}
+
+/// For a node's own replica of a group.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Order {
+    /// `Option<ReplicaStatus>`. With `doubts`, a follower also checks that its leader answers.
+    Status { doubts: bool },
+    /// `()`. The replica takes another id, and with a `term` becomes the only voter.
+    Retire { id: ReplicaId, term: Option<u64> },
+    /// `()`. Creates the group again, empty.
+    Recreate { term: u64 },
+    /// [`Checksumming`]. Of the rows just after the entry that has this id. The first question begins it.
+    Checksum { id: u64 },
+    /// `()`. These rows are to be replaced, and their files kept.
+    Condemn { generation: Generation },
+    /// `Option<(Generation, bool)>`: the replica's rows, and whether they are damaged.
+    Rows,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Checksumming {
+    NotReached,
+    Running,
+    Failed,
+    Done(Checksum),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Checksum {
+    pub(crate) sum: u128,
+    /// The node's boot number, and the keyspace.
+    pub(crate) rows: (u32, Generation),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReplicaStatus {
+    pub(crate) id: ReplicaId,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) last: Position,
+    pub(crate) config: Config,
+    /// Its rows are missing, damaged, or too old for the leader's log.
+    pub(crate) needs_copy: bool,
+    /// The voters that it cannot reach, if that leaves no majority.
+    pub(crate) missing: Vec<NodeId>,
+}
+
+/// For the leader of a group.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// The method's reply.
+    Call(Call),
+    Read(Read),
+    /// [`CopyPage`], from this key on. It waits for no commit, because the majority may need the replica that copies.
+    Copy(Blob),
+    /// `()`
+    ReplaceJob(Address, Box<Job>),
+    /// `()`. Holds messages back until the snapshot with this id is taken.
+    Hold(u64),
+    /// `bool`: whether the restore of the backup with this id is finished.
+    Restore(String, RestoreStep),
+}
+
+/// It sees all calls that have ended before it, and only committed rows.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Read {
+    /// [`Events`]. Without an id it only returns the newest one.
+    Events { address: Address, after: Option<u64> },
+    /// `Vec<Blob>`: the keys of rows with a prefix, from a key on.
+    Keys { prefix: Blob, from: Blob, most: usize },
+    /// `Option<Blob>`
+    Row(Blob),
+    /// `(Position, Config)`: the committed members.
+    Members,
+    /// `()`. Takes the snapshot for which messages are held back.
+    Snapshot(u64),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum RestoreStep {
+    Check,
+    Begin,
+    Cancel,
+    Write(Vec<(Blob, Blob)>),
+    Finish,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) address: Address,
+    pub(crate) method: String,
+    pub(crate) arguments: Blob,
+    pub(crate) user: Option<String>,
+    pub(crate) identity: Identity,
+}
+
+/// How a repeat of a call is recognized.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Identity {
+    /// A repeat does no harm.
+    Read,
+    Call(CallId),
+    /// An idempotency key, and a digest of the call.
+    Once(String, [u8; 20]),
+    Message(CallId),
+    /// A message of a module that merges. The time in its id may be long ago.
+    Foreign(CallId),
+    Timer(Box<Job>),
+}
+
+/// Events as JSON. Their ids follow `after` without a gap.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Events {
+    pub(crate) after: u64,
+    pub(crate) events: Vec<Blob>,
+}
+
+/// Rows that have at least the entry at `applied`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopyPage {
+    pub(crate) applied: (Position, Config),
+    pub(crate) page: Page,
+}
+
+/// Why an attempt has no reply.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Fault {
+    /// Nothing was done, because the request has not reached a leader.
+    NotLeader,
+    /// Nothing was done. Ask the same leader again soon.
+    Busy,
+    /// The request may have been carried out.
+    NoAnswer,
+    /// Nothing was done, because receipts up to this id have been removed.
+    ReceiptExpired(CallId),
+    Error(EntityError),
+}
+
+impl<E: Into<EntityError>> From<E> for Fault {
+    fn from(error: E) -> Self {
+        Self::Error(error.into())
+    }
+}
+
+pub(crate) type Answer = Result<Blob, Fault>;
+
+pub(crate) fn encoded(reply: &impl Serialize) -> Answer {
+    Ok(codec::encode(reply)?.into())
+}
+
+/// Where an answer goes. If it is dropped, the answer is [`Fault::NoAnswer`].
+#[derive(Default)]
+pub(crate) struct ReplyTo(Option<Box<dyn FnOnce(Answer) + Send>>);
+
+impl ReplyTo {
+    pub(crate) fn new(take: impl FnOnce(Answer) + Send + 'static) -> Self {
+        Self(Some(Box::new(take)))
+    }
+
+    pub(crate) fn send(mut self, answer: Answer) {
+        if let Some(take) = self.0.take() {
+            take(answer);
+        }
+    }
+}
+
+impl Drop for ReplyTo {
+    fn drop(&mut self) {
+        if let Some(take) = self.0.take() {
+            take(Err(Fault::NoAnswer));
+        }
+    }
+}

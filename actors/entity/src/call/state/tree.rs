@@ -1,0 +1,71 @@
+//! An encoded value without its type, in either of the two formats that have the names of fields.
+
+use crate::call::encoding::{NAMED_PREFIX, named};
+use crate::error::EntityError;
+use rmpv::Value;
+use serde::Serialize;
+
+/// Precedes JSON, which [`crate::call::encoding::encode`] uses for the few types that need a readable format.
+pub(super) const JSON_PREFIX: &[u8] = b"\xff\0json\0";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    MessagePack,
+    Json,
+}
+
+impl Format {
+    pub(super) fn of(bytes: &[u8]) -> Option<Self> {
+        let formats = [(NAMED_PREFIX, Self::MessagePack), (JSON_PREFIX, Self::Json)];
+        formats.into_iter().find(|(prefix, _)| bytes.starts_with(prefix)).map(|(_, format)| format)
+    }
+
+    /// Without checking that it can be read back.
+    pub(super) fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, EntityError> {
+        if self == Self::MessagePack {
+            return named(value);
+        }
+        let mut bytes = JSON_PREFIX.to_vec();
+        let unwritable = |error| EntityError::Failed(format!("the state cannot be written as JSON: {error}"));
+        serde_json::to_writer(&mut bytes, value).map(|()| bytes).map_err(unwritable)
+    }
+
+    pub(super) fn write(self, tree: Value) -> Vec<u8> {
+        match self {
+            Self::MessagePack => [NAMED_PREFIX, &packed(&tree)].concat(),
+            Self::Json => [JSON_PREFIX, &serde_json::to_vec(&tree).unwrap_or_default()].concat(),
+        }
+    }
+}
+
+pub(super) fn parse(bytes: &[u8]) -> Option<Value> {
+    let Some(json) = bytes.strip_prefix(JSON_PREFIX) else {
+        return rmpv::decode::read_value(&mut bytes.strip_prefix(NAMED_PREFIX)?).ok();
+    };
+    // This keeps the order of the fields, which `serde_json::Value` does not.
+    serde_json::from_slice(json).ok()
+}
+
+pub(super) fn packed(value: &Value) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _ = rmpv::encode::write_value(&mut bytes, value); // a vector takes all bytes
+    bytes
+}
+
+/// The name of a field, or the key of a map, as JSON has it.
+pub(super) fn name_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+pub(super) fn json_of(value: Value) -> serde_json::Value {
+    match value {
+        Value::Map(fields) => {
+            fields.into_iter().map(|(name, value)| (name_of(&name), json_of(value))).collect()
+        }
+        Value::Array(elements) => elements.into_iter().map(json_of).collect(),
+        Value::Nil => serde_json::Value::Null,
+        Value::String(_) => name_of(&value).into(),
+        // Numbers, truth values and bytes are displayed as in JSON.
+        other => serde_json::from_str(&name_of(&other)).unwrap_or_else(|_| name_of(&other).into()),
+    }
+}

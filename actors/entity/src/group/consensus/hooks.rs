@@ -1,0 +1,320 @@
+//! What the rest of the node asks of the groups.
+
+use super::Consensus;
+use super::opening::{Failure, creation_writes, disk_writes};
+use crate::call::protocol::{Identity, ReplyTo};
+use crate::error::EntityError;
+use crate::group::leader;
+use crate::group::leader::Background;
+use crate::group::node_state::Summary;
+use crate::group::operate::{backup, outbox};
+use crate::group::worker::{Change, Event};
+use crate::store::disk::logs_id;
+use crate::store::placement;
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use futures_util::future::LocalBoxFuture;
+use ringwork_cluster::backup::Page;
+use ringwork_cluster::context::entity_hooks::{
+    self, Health, HookFuture, Jobs, Lifecycle, Messages, Replicas, SnapshotBackup,
+};
+use ringwork_core::cluster::membership::ClusterState;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::module::store::KeyspaceId;
+use ringwork_core::wire::codec;
+use ringwork_net::{Responder, families};
+use ringwork_platform::locks::locked;
+use ringwork_platform::metrics::Metrics;
+use ringwork_server::command::table::counted;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How often a stopping node looks whether it has passed its leaderships on, and how many times.
+const STOP_POLL: Duration = Duration::from_millis(20);
+const STOP_POLLS_MAX: usize = 100;
+/// A leader renews what it has found, so older findings are of groups that have moved.
+const STRANGERS_COUNT_FOR: Duration = Duration::from_secs(10);
+const UNUSABLE_COUNTS_FOR: Duration = Duration::from_secs(600);
+
+fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> HookFuture<T> {
+    Box::pin(work.map_err(|error| error.to_string()))
+}
+
+impl Lifecycle for Consensus {
+    fn start(self: Arc<Self>) {
+        actix_rt::spawn(async move {
+            let result = match self.start_workers().await {
+                Some(()) => {
+                    let _comparing = Background::spawn(self.clone().compare_replicas());
+                    self.keep_in_touch().await
+                }
+                None => Err("a shared value could not be made".into()),
+            };
+            if let Some(error) = result.err().filter(|_| !self.local.node.is_stopping()) {
+                entity_hooks::fail(&self.local.node, format!("the groups of entities cannot start: {error}"));
+            }
+        });
+    }
+
+    fn stop(self: Arc<Self>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            for _ in 0..STOP_POLLS_MAX {
+                self.tell_workers(|| Event::Tick);
+                tokio::time::sleep(STOP_POLL).await;
+                if self.local.total(|summary| summary.passable) == 0 {
+                    break;
+                }
+            }
+        })
+    }
+}
+
+impl Messages for Consensus {
+    fn serve(self: Arc<Self>, from: NodeId, body: Bytes, respond: Option<Responder>) {
+        let served = match respond {
+            None => codec::decode(&body).map(|frame| self.receive(from, frame)),
+            Some(respond) => codec::decode(&body).map(|request| {
+                let reply =
+                    |answer| drop(respond.reply(families::VERSION, |out| codec::encode_into(&answer, out)));
+                self.answer(from, request, ReplyTo::new(reply));
+            }),
+        };
+        if served.is_err() {
+            self.local.node.telemetry.requests_unreadable.increment();
+        }
+    }
+
+    fn connected(&self, node: NodeId) {
+        self.wake.notify_one();
+        self.tell_workers(|| Event::Change(Change::Reconnected(node)));
+    }
+}
+
+impl Replicas for Consensus {
+    fn exist(&self) -> bool {
+        self.local.creation.get().is_some()
+    }
+
+    fn has_replicas(&self) -> bool {
+        // The creation may name this node although it has not arrived here yet.
+        if !self.exist() {
+            return !self.are_placed(self.local.node.ring.load().state());
+        }
+        locked(&self.local.summaries).iter().any(|summary| summary.target.is_none() || summary.replicas > 0)
+    }
+
+    fn are_placed(&self, state: &ClusterState) -> bool {
+        if !self.exist() {
+            return !self.expects_creation(state) || self.obstacle(state).is_some();
+        }
+        let is_placed = |summary: &Summary| {
+            summary.target == Some(state.target().key()) && summary.misplaced + summary.damaged == 0
+        };
+        locked(&self.local.summaries).iter().all(is_placed)
+    }
+
+    fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
+        let (creation, _) = self.local.creation.get()?;
+        let loses_majority = |group: &_| {
+            let voters = placement::intended(state, *group, creation.copies);
+            2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
+        };
+        let groups = Vec::from_iter(placement::groups(state.size()).filter(loses_majority));
+        (!groups.is_empty()).then(|| {
+            format!("the groups {groups:?} of entities lose their majority for good; 'entities recover' restarts them")
+        })
+    }
+}
+
+impl Jobs for Consensus {
+    fn has_entity(&self, service: &str) -> bool {
+        self.local.entities.contains_key(service)
+    }
+
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> HookFuture<()> {
+        Box::pin(async move {
+            leader::deliver(&self.local.caller, delivery.action, Identity::Foreign(delivery.id)).await
+        })
+    }
+
+    fn failing(
+        self: Arc<Self>,
+        wanted: Box<dyn Fn(&Job) -> bool>,
+        most: usize,
+    ) -> HookFuture<Vec<(String, Job)>> {
+        hook_future(async move {
+            if self.is_unused() {
+                Ok(Vec::new())
+            } else {
+                outbox::failing(&self.local.caller, &wanted, most).await
+            }
+        })
+    }
+
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> HookFuture<()> {
+        hook_future(async move { outbox::replace(&self.local.caller, &service, job).await })
+    }
+}
+
+impl SnapshotBackup for Consensus {
+    fn module(&self) -> &'static str {
+        ringwork_store::groups::SERVICE
+    }
+
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> HookFuture<Page> {
+        hook_future(async move { backup::read(&self.local.caller, &snapshot, group, from, bytes).await })
+    }
+
+    fn restore(self: Arc<Self>, id: String, items: Vec<Bytes>) -> HookFuture<()> {
+        hook_future(async move { backup::write(&self.local, &id, items).await })
+    }
+}
+
+impl Health for Consensus {
+    fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> HookFuture<bool> {
+        Box::pin(async move {
+            match keyspace {
+                KeyspaceId::Vnode { partition, generation, .. } if keyspace != logs_id() => {
+                    self.tell_workers(|| Event::Damaged(partition.0, generation));
+                    Ok(false)
+                }
+                _ => self.store_logs_again().await.map_err(|error| error.to_string()),
+            }
+        })
+    }
+
+    fn findings(&self) -> Vec<(bool, String)> {
+        let total = |figure| self.local.total(figure);
+        let counts = [
+            (true, total(|it| it.without_majority), "no majority"),
+            (true, total(|it| it.without_leader - it.without_majority), "no leader"),
+            (
+                true,
+                locked(&self.local.differing).len(),
+                "replicas that differ, and no majority of equal ones",
+            ),
+            (false, total(|it| it.damaged), "damaged rows here, which are fetched again"),
+            (false, total(|it| it.at_risk), "no voter to spare"),
+            (false, total(|it| it.misplaced), "yet to move"),
+        ];
+
+        let found = counts.into_iter().filter(|(_, count, _)| *count > 0);
+        let found = found.map(|(is_problem, count, what)| {
+            (is_problem, format!("{} {what}", counted(count, "group has", "groups have")))
+        });
+        let obstacles =
+            self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
+        found
+            .chain(obstacles.map(|why| (true, why)))
+            .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
+            .collect()
+    }
+
+    fn add_metrics(&self, metrics: &mut Metrics) {
+        let total = |figure| self.local.total(figure);
+        for (name, help, value) in [
+            ("replicas", "Groups of which this node has a replica.", total(|it| it.replicas)),
+            ("groups_led", "Groups that this node leads.", total(|it| it.led)),
+            (
+                "groups_moving",
+                "Groups here whose voters are not the intended ones.",
+                total(|it| it.misplaced),
+            ),
+            (
+                "groups_without_leader",
+                "Groups here that have had no leader for 3 s.",
+                total(|it| it.without_leader),
+            ),
+            (
+                "groups_without_majority",
+                "Those of them with too few voters in reach.",
+                total(|it| it.without_majority),
+            ),
+            (
+                "groups_at_risk",
+                "Led groups that lack a voter, and cannot lose another.",
+                total(|it| it.at_risk),
+            ),
+            ("groups_damaged", "Groups whose rows here are damaged.", total(|it| it.damaged)),
+            (
+                "groups_differing",
+                "Groups whose replicas differ without a majority of equal ones.",
+                locked(&self.local.differing).len(),
+            ),
+        ] {
+            metrics.gauge(&format!("entity_{name}"), help).set(value);
+        }
+
+        let counters = &self.local.counters;
+        for (name, help, value) in [
+            ("calls", "Methods that this node has run.", &counters.calls),
+            (
+                "failures",
+                "Those that panicked, took too long, or could not read their state.",
+                &counters.failures,
+            ),
+            ("leaderships", "Elections that this node has won.", &counters.leaderships),
+            ("raft_messages", "Raft messages that this node has sent.", &counters.messages),
+            (
+                "replicas_replaced",
+                "Replicas that differed from the others in a comparison.",
+                &counters.replaced,
+            ),
+        ] {
+            metrics.counter(&format!("entity_{name}"), help).set(value.load(Relaxed));
+        }
+    }
+}
+
+impl Consensus {
+    /// Writes all that the keyspace of the logs must have again. Returns false if the workers do not run yet.
+    async fn store_logs_again(&self) -> Result<bool, Failure> {
+        let Some((creation, logs)) = self.local.creation.get().filter(|_| !self.workers().is_empty()) else {
+            return Ok(false);
+        };
+        for worker in self.workers() {
+            let (sender, stored) = oneshot::channel();
+            let reply = ReplyTo::new(|answer| drop(sender.send(answer)));
+            worker.post_control(Event::Change(Change::StoreLogsAgain(reply)));
+            stored.await?.map_err(|fault| format!("{fault:?}"))?;
+        }
+
+        let node = &self.local.node;
+        let mut writes = creation_writes(&*node.store, logs, creation)?;
+        writes.extend(disk_writes(&*node.store, Some(logs), self.local.disk())?);
+        self.local.submit(logs, writes, true, || {})?;
+        node.storage.barrier(true).await?;
+        Ok(true)
+    }
+
+    fn unusable_state(&self) -> Option<String> {
+        let (_, why, seen_at) = locked(&self.local.unusable).clone()?;
+        let ago = self.local.node.clock.moment().saturating_sub(seen_at);
+        (ago < UNUSABLE_COUNTS_FOR).then(|| format!("a call has failed {} s ago: {why}", ago.as_secs()))
+    }
+
+    /// Names the entities that have stored keys, and are not in this program.
+    fn strangers(&self) -> Option<String> {
+        let now = self.local.node.clock.moment();
+        let mut strangers = locked(&self.local.strangers);
+        strangers.retain(|_, (_, seen_at)| now < *seen_at + STRANGERS_COUNT_FOR);
+
+        let names =
+            Vec::from_iter(BTreeSet::from_iter(strangers.values().flat_map(|(names, _)| names.clone())));
+        let first = names.first()?;
+        Some(format!(
+            "keys of {} are stored, and the program has no such entity. If it was renamed, add \
+             `formerly = \"{first}\"` to it; otherwise see 'entities keys {first}' and 'entities delete'",
+            names.join(" and ")
+        ))
+    }
+
+    /// Whether this is a single node without groups. An operator's question should not create them.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.exist() && self.local.caller.members().len() == 1
+    }
+}

@@ -1,0 +1,259 @@
+//! What a replica does while it leads: it runs methods and jobs, and turns their results into rows. All of this is
+//! dropped with the leadership, and callers then repeat their calls at the next leader.
+
+mod backup;
+mod calls;
+mod events;
+mod expiring;
+mod jobs;
+mod pending;
+mod receipts;
+mod survey;
+
+use crate::call::context::SharedValues;
+use crate::call::inner_calls::Rows;
+use crate::call::method::Outcome;
+use crate::call::protocol::{Answer, Fault, Read, ReplyTo, Task, encoded};
+use crate::error::EntityError;
+use crate::group::node_state::NodeState;
+use crate::mutant::{Mutant, planted};
+use crate::raft::{Replica, ReplicaInput};
+use crate::store::disk::{GroupId, Table};
+use crate::store::rows::{self, Address};
+use calls::Invocation;
+pub(crate) use jobs::{StoredJob, deliver};
+pub(crate) use pending::EntryRows;
+use pending::{Deferred, Pending};
+use ringwork_cluster::context::entity_hooks;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::outbox::Job;
+use ringwork_core::module::store::KeyRange;
+use ringwork_core::wire::WireError;
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::time::Moment;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The end of work that ran beside the leader.
+pub(crate) enum Completion {
+    Method(Address, Result<Outcome, EntityError>),
+    /// A method wants to write to another key, and has to record that first.
+    InnerCall(Address, Rows, ReplyTo),
+    /// The pause of a key after a slow method.
+    Pause(Address),
+    Job(Address, Box<Job>, jobs::Attempted),
+}
+
+/// Aborts its task when it is dropped.
+pub(crate) struct Background(actix_rt::task::JoinHandle<()>);
+
+impl Background {
+    pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> Self {
+        Self(actix_rt::spawn(task))
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(crate) struct Leader {
+    local: Arc<NodeState>,
+    shared: SharedValues,
+    group: GroupId,
+    pub(crate) term: u64,
+    /// Brings a completion back to [`Self::complete`], unless the leadership has ended.
+    notify: Arc<dyn Fn(Completion) + Send + Sync>,
+    pending: Pending,
+    locks: calls::Locks,
+    receipts: receipts::Receipts,
+    jobs: jobs::Jobs,
+    followers: events::Followers,
+    survey: survey::Survey,
+    /// The snapshots for which messages are held back, and until when.
+    holds: BTreeMap<u64, Moment>,
+    restore: Option<backup::Restore>,
+    /// See [`Replica::needed_full_followers`].
+    full_followers: Vec<NodeId>,
+}
+
+impl Leader {
+    /// `rows` must have all entries of earlier leaders.
+    pub(crate) fn new(
+        local: Arc<NodeState>,
+        shared: SharedValues,
+        group: GroupId,
+        term: u64,
+        rows: Table,
+        notify: Arc<dyn Fn(Completion) + Send + Sync>,
+    ) -> Result<Self, EntityError> {
+        let mut pending = Pending::new(rows);
+        Ok(Self {
+            receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
+            restore: pending.stored.read(&[rows::RESTORE])?,
+            pending,
+            locks: Default::default(),
+            jobs: jobs::Jobs::new(),
+            survey: Default::default(),
+            followers: Default::default(),
+            holds: BTreeMap::new(),
+            full_followers: Vec::new(),
+            local,
+            shared,
+            group,
+            term,
+            notify,
+        })
+    }
+
+    /// Only planted bugs keep anything of an earlier leadership.
+    pub(crate) fn inherit(&mut self, mut earlier: Self) {
+        if planted(Mutant::KeepRejectedRows) {
+            self.pending.write(earlier.pending.take_all());
+        } else {
+            self.locks = earlier.locks;
+        }
+    }
+
+    fn now(&self) -> Moment {
+        self.local.node.clock.moment()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.local.node.clock.wall_ms()
+    }
+
+    /// Whether a change of the leader would interrupt a method, an effect or a backup.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.locks.is_empty() || !self.holds.is_empty() || self.jobs.are_running()
+    }
+
+    pub(crate) fn is_drained(&self) -> bool {
+        self.pending.is_empty() && !self.is_busy()
+    }
+
+    pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
+        if self.pending.is_full() {
+            let is_call = matches!(task, Task::Call(_));
+            return reply.send(Err(if is_call { EntityError::overloaded().into() } else { Fault::Busy }));
+        }
+
+        let done = match task {
+            Task::Call(call) => return self.call(Invocation { call, deadline, reply }),
+            Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
+            Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
+            Task::Hold(id) => self.hold(id),
+            Task::Restore(backup, step) => {
+                let is_finished = self.progress_of(&backup) == Some(true);
+                let done = self.restore(backup, step).map_err(Fault::Error);
+                return self.pending.reply(reply, done.and_then(|()| encoded(&is_finished)));
+            }
+            // The worker serves these.
+            Task::Copy(_) => return reply.send(Err(Fault::NotLeader)),
+        };
+        self.pending.reply(reply, done.map(|()| Blob::default()).map_err(Fault::Error));
+    }
+
+    /// Adds the entry after which all replicas compare their rows. `answer` is sent when it is committed.
+    pub(crate) fn ask_for_comparison(&mut self, id: u64, reply: ReplyTo, answer: Answer) {
+        let row = vec![rows::COMPARISON].into();
+        self.pending.write([(row, Some(id.to_be_bytes().to_vec().into()))].into());
+        self.pending.reply(reply, answer);
+    }
+
+    /// Why the group takes only reads and deletes, if it does.
+    fn lack_of_space(&self) -> Option<String> {
+        let of_followers = || {
+            let names = self.local.caller.names(&self.full_followers);
+            format!(
+                "the disk of {names} is nearly full, and no majority has room; the group takes only reads and deletes"
+            )
+        };
+        let own = entity_hooks::without_space(&self.local.node).map(|refusal| refusal.to_string());
+        own.or_else(|| (!self.full_followers.is_empty()).then(of_followers))
+    }
+
+    pub(crate) fn complete(&mut self, completion: Completion) {
+        match completion {
+            Completion::Method(address, outcome) => self.unlock(&address, outcome.map_err(Fault::Error)),
+            Completion::InnerCall(address, rows, reply) => self.record_inner_call(&address, rows, reply),
+            Completion::Pause(address) => self.end_pause(&address),
+            Completion::Job(address, job, result) => self.end_job(address, *job, result),
+        }
+    }
+
+    /// The leader's part of a round.
+    pub(crate) fn advance(&mut self, replica: &mut Replica, input: ReplicaInput) -> Result<(), WireError> {
+        let now = input.now;
+        self.full_followers = replica.needed_full_followers(input);
+        self.holds.retain(|_, until| now < *until);
+        self.followers.release_expired(now);
+
+        if !replica.is_passing_on() && !self.is_restoring() && !self.pending.is_full() {
+            for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
+                tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
+            }
+            self.survey(now);
+        }
+
+        // A job that has just met the damage must not count as a failed attempt.
+        if self.pending.stored.is_damaged() { Ok(()) } else { self.pending.advance(replica) }
+    }
+
+    /// The round has been stored. Returns whether there is work for another one.
+    pub(crate) fn stored(&mut self, replica: &Replica) -> bool {
+        let mut has_new_jobs = self.jobs.take_has_more();
+        while let Some(batch) = self.pending.take_stored() {
+            for (row, _) in batch.changes.iter().filter(|(_, value)| value.is_some()) {
+                match row.first() {
+                    Some(&(rows::AT_ONCE | rows::DUE)) => has_new_jobs |= self.jobs.note_due(row),
+                    Some(&rows::NEWEST_EVENT) => self.wake_followers(row),
+                    _ => {}
+                }
+            }
+            for deferred in batch.deferred {
+                match deferred {
+                    Deferred::Read(read, reply) => self.read(read, reply, replica),
+                    Deferred::Begin(address) => self.begin(address),
+                }
+            }
+        }
+        has_new_jobs || self.pending.can_propose()
+    }
+
+    fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {
+        if self.is_restoring() && matches!(read, Read::Events { .. } | Read::Snapshot(_)) {
+            return reply.send(Err(backup::unfinished_restore().into()));
+        }
+
+        match read {
+            Read::Events { address, after } => self.follow(address, after, reply),
+            Read::Snapshot(id) => reply.send(self.take_snapshot(id)),
+            Read::Members => {
+                reply.send(replica.applied().ok_or(Fault::Busy).and_then(|applied| encoded(&applied)))
+            }
+            Read::Row(row) => self.read_on_pool(reply, move |rows| encoded(&rows.get(&row)?.map(Blob))),
+            Read::Keys { prefix, from, most } => self.read_on_pool(reply, move |rows| {
+                let range = KeyRange {
+                    start: Bound::Included(from.0.max(prefix.0.clone())),
+                    ..KeyRange::prefix(&prefix)
+                };
+                encoded(&Vec::from_iter(rows.keys(&range, most)?.into_iter().map(Blob)))
+            }),
+        }
+    }
+
+    /// If the pool is full, the reply is dropped, and the caller asks again.
+    fn read_on_pool(&self, reply: ReplyTo, read: impl FnOnce(&Table) -> Answer + Send + 'static) {
+        let rows = self.pending.stored.snapshot();
+        let answer = move || read(&rows).map_err(|fault| if rows.is_damaged() { Fault::Busy } else { fault });
+        let _ = self.local.node.spawner.on_pool(move || reply.send(answer()));
+    }
+}

@@ -1,0 +1,118 @@
+//! A leader's part in backups and restores.
+//!
+//! A backup first has all leaders hold messages back, and then takes a snapshot of each. Between the two steps a group
+//! neither takes a message nor removes one that it has sent. So a message in the backup is in its sender's outbox or
+//! has its receipt at the receiver, and none has arrived without having been sent.
+
+use super::Leader;
+use super::pending::Changes;
+use crate::call::protocol::{Answer, RestoreStep, encoded};
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::rows::{self, CALL_RECEIPT, HORIZON, MESSAGE_RECEIPT};
+use bytes::Bytes;
+use ringwork_cluster::context::entity_hooks;
+use ringwork_core::wire::{Wire, stored};
+use ringwork_platform::locks::locked;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const HOLD_WITHIN: Duration = Duration::from_secs(5);
+const SNAPSHOTS_MAX: usize = 64;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Restore {
+    backup: String,
+    is_finished: bool,
+}
+
+impl Wire for Restore {}
+
+pub(super) fn unfinished_restore() -> EntityError {
+    EntityError::Refused(
+        "entities are being restored; if that was interrupted, run the restore again".to_owned(),
+    )
+}
+
+impl Leader {
+    pub(super) fn holds_messages(&self) -> bool {
+        !self.holds.is_empty() && !planted(Mutant::SendDuringBackup)
+    }
+
+    pub(super) fn hold(&mut self, id: u64) -> Result<(), EntityError> {
+        if self.holds.len().max(locked(&self.local.snapshots).len()) >= SNAPSHOTS_MAX {
+            return Err(EntityError::Refused("too many backups have begun in the last minutes".to_owned()));
+        }
+        let until = self.now() + HOLD_WITHIN;
+        self.holds.entry(id).or_insert(until);
+        Ok(())
+    }
+
+    pub(super) fn take_snapshot(&mut self, id: u64) -> Answer {
+        let interrupted =
+            || EntityError::Refused(format!("group {} has changed its leader, or was too slow", self.group));
+        self.holds.remove(&id).ok_or_else(interrupted)?;
+
+        let mut snapshots = locked(&self.local.snapshots);
+        let snapshot = snapshots.entry(id).or_default();
+        snapshot.rows.insert(self.group, self.pending.stored.snapshot());
+        snapshot.used_at = self.now();
+        encoded(&())
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| !restore.is_finished)
+    }
+
+    /// Whether the restore of a backup is finished; `None` if it has not begun.
+    pub(super) fn progress_of(&self, backup: &str) -> Option<bool> {
+        self.restore.as_ref().filter(|known| known.backup == backup).map(|known| known.is_finished)
+    }
+
+    fn is_empty(&self) -> Result<bool, EntityError> {
+        let rows = self.pending.candidates(&rows::backed_up(Bytes::new()), 2)?;
+        Ok(self.locks.is_empty() && rows.iter().all(|row| **row == [HORIZON, CALL_RECEIPT]))
+    }
+
+    pub(super) fn restore(&mut self, backup: String, step: RestoreStep) -> Result<(), EntityError> {
+        let is_finished = self.progress_of(&backup);
+        let mut changes = Changes::new();
+
+        match (step, is_finished) {
+            // Calls may have changed the rows since, so a repeated restore leaves them alone.
+            (_, Some(true)) | (RestoreStep::Check | RestoreStep::Begin, Some(false)) => return Ok(()),
+            (RestoreStep::Check | RestoreStep::Begin, None) if !self.is_empty()? => {
+                return Err(EntityError::Conflict);
+            }
+            (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.restore = None,
+            (RestoreStep::Check | RestoreStep::Cancel, _) => return Ok(()),
+            (RestoreStep::Begin, None) => self.restore = Some(Restore { backup, is_finished: false }),
+            (_, None) => {
+                return Err(EntityError::Wrong("the restore of this backup has not begun".to_owned()));
+            }
+            (RestoreStep::Finish, Some(false)) => {
+                self.restore = Some(Restore { backup, is_finished: true });
+                self.receipts.begin_grace(self.now());
+                self.survey.look_again(self.now());
+            }
+            (RestoreStep::Write(rows), Some(false)) => {
+                if let Some(refusal) = entity_hooks::without_space(&self.local.node) {
+                    return Err(EntityError::Refused(refusal.to_string()));
+                }
+                for (row, value) in rows {
+                    match *row {
+                        [HORIZON, MESSAGE_RECEIPT] => {
+                            self.receipts.raise_horizon(MESSAGE_RECEIPT, &value.0, &mut changes)
+                        }
+                        _ => _ = changes.insert(row.0, Some(value.0)),
+                    }
+                }
+            }
+        }
+
+        let marker = self.restore.as_ref().map(stored).transpose()?;
+        changes.insert(Bytes::from_static(&[rows::RESTORE]), marker.map(Bytes::from));
+        self.pending.write(changes);
+        Ok(())
+    }
+}

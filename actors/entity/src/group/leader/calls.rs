@@ -1,0 +1,369 @@
+//! Runs the calls of each key one at a time.
+
+use super::pending::{Changes, Deferred};
+use super::{Background, Completion, Leader, backup};
+use crate::call::context::Context;
+use crate::call::inner_calls::{Origin, Rows};
+use crate::call::method::{DELETE, Method, Outcome, SET};
+use crate::call::protocol::{Answer, Call, Fault, Identity, ReplyTo};
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::rows::Address;
+use futures_util::FutureExt;
+use ringwork_core::internal::quarantine::MethodCall;
+use ringwork_core::internal::shares::Accounts;
+use ringwork_core::module::store::KeyRange;
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::locks::locked;
+use ringwork_platform::marks::{Mark, Patience};
+use ringwork_platform::time::Moment;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+const METHOD_WITHIN: Duration = Duration::from_secs(60);
+/// The calls that may wait behind `async` methods: for one key, and in the group.
+const QUEUE_MAX: usize = 1024;
+const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// After a method has kept the thread for so long, its key pauses for a part of that time, and other keys get a turn.
+const SLOW_METHOD: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+pub(super) struct Invocation {
+    pub(super) call: Call,
+    pub(super) deadline: Moment,
+    pub(super) reply: ReplyTo,
+}
+
+impl Invocation {
+    fn bytes(&self) -> usize {
+        self.call.arguments.len() + 1024
+    }
+}
+
+/// An `async` method from the lock of its key to its end.
+struct Holder {
+    invocation: Invocation,
+    method: Method,
+    origin: Option<Arc<Origin>>,
+}
+
+/// A key whose method awaits, or that pauses.
+#[derive(Default)]
+struct Lock {
+    /// `None` during a pause.
+    holder: Option<Holder>,
+    task: Option<Background>,
+    queue: VecDeque<Invocation>,
+    queued_bytes: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Locks {
+    by_key: BTreeMap<Address, Lock>,
+    bytes: usize,
+}
+
+impl Locks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+}
+
+fn method_call(address: &Address, method: Method, digest: u64) -> MethodCall<'_> {
+    let (entity, key) = address.parts();
+    MethodCall::new(entity, key.as_bytes(), method.name, digest)
+}
+
+impl Leader {
+    fn method(&self, call: &Call) -> Result<Method, EntityError> {
+        let entity = call.address.entity();
+        let kind = self.local.entities.get(entity);
+        let method = match call.method.as_str() {
+            DELETE => Some(&Method::DELETE),
+            SET => kind.map(|kind| &kind.set),
+            name => kind.and_then(|kind| kind.methods.iter().find(|method| method.name == name)),
+        };
+        let is_read = matches!(call.identity, Identity::Read);
+
+        method.filter(|method| !(is_read && method.writes)).copied().ok_or_else(|| {
+            let (node, method) = (&self.local.node.name, call.method.trim_start_matches('\0'));
+            EntityError::Refused(format!(
+                "node {node} has no method {method} of {entity}; does it run another version?"
+            ))
+        })
+    }
+
+    pub(super) fn call(&mut self, invocation: Invocation) {
+        let Invocation { call, deadline, .. } = &invocation;
+        let method = match self.method(call) {
+            Ok(method) => method,
+            // The leader before this one may have had the method.
+            Err(error) => {
+                let answer = self.receipt(call).and_then(|reply| reply.ok_or(error.into()));
+                return self.answer(invocation, answer);
+            }
+        };
+
+        // A plain read comes before the method that awaits, which has not taken effect yet.
+        let must_wait =
+            method.is_async || !matches!(call.identity, Identity::Read) && !planted(Mutant::UnlockEarly);
+        let lock = self.locks.by_key.get_mut(&call.address).filter(|lock| must_wait || lock.holder.is_none());
+        // One key may have as many bytes as it leaves to the others.
+        let free_bytes = QUEUED_BYTES_MAX.saturating_sub(self.locks.bytes);
+        match lock {
+            Some(lock) if lock.queued_bytes < free_bytes && lock.queue.len() < QUEUE_MAX => {
+                self.locks.bytes += invocation.bytes();
+                lock.queued_bytes += invocation.bytes();
+                return lock.queue.push_back(invocation);
+            }
+            None if free_bytes > 0 || !method.is_async => {}
+            _ => return self.answer(invocation, Err(EntityError::overloaded().into())),
+        }
+
+        if let Some(answer) = self.answer_without_running(call, *deadline).transpose() {
+            return self.answer(invocation, answer);
+        }
+        if method.name == DELETE
+            && let Err(fault) = self.remove_excess_timers(&call.address)
+        {
+            return self.answer(invocation, Err(fault));
+        }
+        let digest = MethodCall::digest(&call.arguments);
+        if let Err(barred) = self.local.node.admit(method_call(&call.address, method, digest)) {
+            let may_wait = barred.is_brief && !matches!(call.identity, Identity::Timer(_));
+            let fault = if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() };
+            return self.answer(invocation, Err(fault));
+        }
+        if method.is_async {
+            return self.lock(invocation, method);
+        }
+
+        let begun = self.now();
+        let outcome = self.run(call, method, None).and_then(|running| {
+            let _mark = Mark::set(method_call(&call.address, method, digest), Patience::TakenOver);
+            Ok(running.now_or_never().ok_or(Fault::NoAnswer)??)
+        });
+        let took = self.now().saturating_sub(begun);
+        if took >= SLOW_METHOD {
+            self.pause(&call.address, (took / 4).min(PAUSE_MAX));
+        }
+        self.finish(invocation, outcome, None);
+    }
+
+    fn pause(&mut self, address: &Address, time: Duration) {
+        let Entry::Vacant(free) = self.locks.by_key.entry(address.clone()) else { return };
+        let (notify, address) = (self.notify.clone(), address.clone());
+        let task = Background::spawn(async move {
+            tokio::time::sleep(time).await;
+            notify(Completion::Pause(address));
+        });
+        free.insert(Lock { task: Some(task), ..Lock::default() });
+    }
+
+    pub(super) fn end_pause(&mut self, address: &Address) {
+        if let Some(lock) = self.locks.by_key.remove(address) {
+            self.take_up_queue(address, lock, true);
+        }
+    }
+
+    fn answer_without_running(&self, call: &Call, deadline: Moment) -> Result<Option<Blob>, Fault> {
+        if self.is_restoring() {
+            return Err(backup::unfinished_restore().into());
+        }
+        if self.now() > deadline || self.holds_messages() && matches!(call.identity, Identity::Message(_)) {
+            return Err(Fault::Busy);
+        }
+        self.receipt(call)
+    }
+
+    fn run(
+        &self,
+        call: &Call,
+        method: Method,
+        origin: Option<Arc<Origin>>,
+    ) -> Result<impl Future<Output = Result<Outcome, EntityError>> + use<>, Fault> {
+        self.local.counters.calls.fetch_add(1, Relaxed);
+        let stored = self.pending.get(&call.address.state())?;
+        let context = Context::new(call, origin, &self.local.caller, self.shared.clone());
+        Ok(method.run(stored, call.arguments.clone(), context))
+    }
+
+    fn lock(&mut self, invocation: Invocation, method: Method) {
+        let address = invocation.call.address.clone();
+        self.locks.bytes += invocation.bytes();
+        let holder = Some(Holder { invocation, method, origin: None });
+        self.locks.by_key.insert(address.clone(), Lock { holder, ..Lock::default() });
+
+        // The method can tell others what it sees, so that has to be committed and current.
+        self.pending.defer(Deferred::Begin(address));
+    }
+
+    /// With what earlier runs of the call have recorded.
+    fn origin(&self, call: &Call) -> Result<Option<Arc<Origin>>, Fault> {
+        let (notify, address) = (self.notify.clone(), call.address.clone());
+        let commit = Box::new(move |rows, reply| notify(Completion::InnerCall(address.clone(), rows, reply)));
+        let state = self.pending.get(&call.address.state())?;
+        let Some(origin) = Origin::of(call, state.as_deref(), self.now_ms(), commit) else { return Ok(None) };
+
+        if self.pending.get(&origin.row)?.is_some() {
+            for row in self.pending.candidates(&KeyRange::prefix(&origin.row), usize::MAX)? {
+                self.pending.get(&row)?.map(|value| origin.load(&row, &value)).transpose()?;
+            }
+        }
+        Ok(Some(Arc::new(origin)))
+    }
+
+    pub(super) fn begin(&mut self, address: Address) {
+        let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get(&address) else { return };
+        let (call, method) = (&holder.invocation.call, holder.method);
+        let digest = MethodCall::digest(&call.arguments);
+        let begun =
+            self.origin(call).and_then(|origin| Ok((self.run(call, method, origin.clone())?, origin)));
+        let (running, origin) = match begun {
+            Ok(begun) => begun,
+            Err(fault) => return self.unlock(&address, Err(fault)),
+        };
+
+        let notify = self.notify.clone();
+        let Some(Lock { holder: Some(holder), task, .. }) = self.locks.by_key.get_mut(&address) else {
+            return;
+        };
+        holder.origin = origin;
+        *task = Some(Background::spawn(async move {
+            let running = Mark::around(method_call(&address, method, digest), Patience::TakenOver, running);
+            let outcome = tokio::time::timeout(METHOD_WITHIN, running).await.unwrap_or_else(|_| {
+                let name = method.name;
+                Err(EntityError::Failed(format!("the method {name} has taken more than {METHOD_WITHIN:?}")))
+            });
+            notify(Completion::Method(address, outcome));
+        }));
+    }
+
+    /// A dropped reply tells the method that its call was not recorded.
+    pub(super) fn record_inner_call(&mut self, address: &Address, rows: Rows, reply: ReplyTo) {
+        if self.pending.is_full() {
+            reply.send(Err(EntityError::overloaded().into()));
+        } else if self.locks.by_key.contains_key(address) {
+            self.pending.write(rows);
+            self.pending.reply(reply, Ok(Blob::default()));
+        }
+    }
+
+    pub(super) fn unlock(&mut self, address: &Address, outcome: Result<Outcome, Fault>) {
+        let Some(mut lock) = self.locks.by_key.remove(address) else { return };
+        if let Some(Holder { invocation, origin, .. }) = lock.holder.take() {
+            self.locks.bytes -= invocation.bytes();
+            self.finish(invocation, outcome, origin.as_deref());
+        }
+        self.take_up_queue(address, lock, false);
+    }
+
+    /// Plain reads wait for a pause, but not for a method that awaits.
+    fn take_up_queue(&mut self, address: &Address, mut ended: Lock, has_reads: bool) {
+        while let Some(next) = ended.queue.pop_front() {
+            self.locks.bytes -= next.bytes();
+            ended.queued_bytes -= next.bytes();
+            if self.pending.is_full() {
+                self.answer(next, Err(EntityError::overloaded().into()));
+            } else {
+                self.call(next);
+            }
+            if let Some(lock) =
+                self.locks.by_key.get_mut(address).filter(|it| !has_reads || it.holder.is_none())
+            {
+                return (lock.queue, lock.queued_bytes) = (ended.queue, ended.queued_bytes);
+            }
+        }
+    }
+
+    fn finish(&mut self, invocation: Invocation, outcome: Result<Outcome, Fault>, origin: Option<&Origin>) {
+        let answer = outcome.and_then(|outcome| {
+            origin.map(|origin| origin.check(outcome.is_error)).transpose()?;
+            Ok(self.store(&invocation.call, outcome)?)
+        });
+        // Texts and numbers can always be encoded.
+        if let Some(Ok(rows)) = origin.map(|origin| origin.end(answer.is_ok())) {
+            self.pending.write(rows);
+        }
+
+        let Call { address, method, .. } = &invocation.call;
+        match &answer {
+            Err(Fault::Error(error)) if crate::call::state::is_unusable(error) => {
+                *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.now()));
+            }
+            Ok(_) if [SET, DELETE].contains(&method.as_str()) => {
+                locked(&self.local.unusable).take_if(|(unusable, ..)| unusable == address);
+            }
+            _ => {}
+        }
+        if let Err(Fault::Error(EntityError::Failed(why))) = &answer {
+            self.local.counters.failures.fetch_add(1, Relaxed);
+            tracing::warn!(entity = address.entity(), key = address.key(), why, "a call has failed");
+        }
+        self.answer(invocation, answer);
+    }
+
+    fn answer(&mut self, invocation: Invocation, answer: Answer) {
+        let Invocation { call, reply, .. } = invocation;
+        match (call.identity, answer) {
+            (Identity::Timer(job), Err(Fault::Error(error))) => {
+                self.end_job(call.address, *job, Err(error.to_string()))
+            }
+            (Identity::Timer(job), _) => self.end_job(call.address, *job, Ok(None)),
+            (_, answer @ Err(Fault::Busy | Fault::Error(EntityError::Refused(_)))) => reply.send(answer),
+            (_, answer) => self.pending.reply(reply, answer),
+        }
+    }
+
+    /// Writes all that a call has done, or nothing.
+    fn store(&mut self, call: &Call, outcome: Outcome) -> Result<Blob, EntityError> {
+        let Outcome { reply, is_error, state, effects } = outcome;
+        let address = &call.address;
+        match call.identity {
+            Identity::Read => return Ok(reply),
+            // Nobody would see the error, so the job stays in its outbox.
+            Identity::Message(_) | Identity::Foreign(_) | Identity::Timer(_) if is_error => {
+                return Err(EntityError::Wrong(format!(
+                    "{} has returned {}",
+                    call.method,
+                    crate::call::state::shown(&reply)
+                )));
+            }
+            _ => {}
+        }
+        if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
+            return Err(EntityError::Refused(refusal));
+        }
+
+        let mut changes = Changes::new();
+        self.add_receipt(call, &reply, &mut changes)?;
+        self.add_events(address, &effects, &mut changes)?;
+        if effects.deletes {
+            changes.insert(address.state(), None);
+            self.remove_timers(address, &mut changes)?;
+        } else if let Some(state) = state {
+            changes.insert(address.state(), Some(state.into()));
+        }
+        for job in effects.jobs.into_iter().filter(|job| !(effects.deletes && job.is_timer())) {
+            if job.is_timer() && job.action().is_some_and(|action| action.service != address.entity()) {
+                return Err(EntityError::Failed(
+                    "a timer calls its own entity: use `Self::later()`".to_owned(),
+                ));
+            }
+            self.put_job(address, &job, &mut changes)?;
+            if planted(Mutant::SendBeforeCommit) && !job.is_timer() {
+                let accounts = Accounts::of(address.entity(), job.name(), job.action());
+                let _ = self.start_job(address.clone(), job, accounts);
+            }
+        }
+
+        self.pending.write(changes);
+        if planted(Mutant::RemoveTimerSeparately) {
+            self.pending.cut();
+        }
+        Ok(reply)
+    }
+}

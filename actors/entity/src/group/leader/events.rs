@@ -1,0 +1,119 @@
+//! Stores the events of a key, and gives them to followers. A follower asks for those after the last one that it has,
+//! so the leader need not remember it.
+
+use super::Leader;
+use super::pending::Changes;
+use crate::call::context::Effects;
+use crate::call::protocol::{EVENTS_WAIT, Events, Fault, ReplyTo, encoded};
+use crate::error::EntityError;
+use crate::store::disk::parse;
+use crate::store::rows::{self, Address};
+use ringwork_core::wire::stored;
+use ringwork_platform::time::Moment;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+const EVENTS_KEPT: u64 = 1000;
+/// Followers still get the last events of a deleted key.
+const KEPT_AFTER_DELETION_MS: u64 = 60_000;
+const PAGE_BYTES: usize = 64 * 1024;
+
+/// The ids of the events that are kept.
+pub(super) fn kept(newest: u64) -> RangeInclusive<u64> {
+    newest.saturating_sub(EVENTS_KEPT) + 1..=newest
+}
+
+struct Waiting {
+    after: u64,
+    until: Moment,
+    reply: ReplyTo,
+}
+
+/// The followers that have all events. Each node limits its own, and none waits for long.
+#[derive(Default)]
+pub(super) struct Followers {
+    by_key: BTreeMap<Address, Vec<Waiting>>,
+    check_at: Moment,
+}
+
+impl Followers {
+    /// They ask again, which also shows whether this replica still leads.
+    pub(super) fn release_expired(&mut self, now: Moment) {
+        if now < self.check_at {
+            return;
+        }
+        self.check_at = now + EVENTS_WAIT / 10;
+        self.by_key.retain(|_, waiting| {
+            for Waiting { after, reply, .. } in waiting.extract_if(.., |one| one.until <= now) {
+                reply.send(encoded(&Events { after, events: Vec::new() }));
+            }
+            !waiting.is_empty()
+        });
+    }
+}
+
+impl Leader {
+    pub(super) fn add_events(
+        &self,
+        address: &Address,
+        effects: &Effects,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        if effects.events.is_empty() && !effects.deletes {
+            return Ok(());
+        }
+        let row = address.newest_event();
+        let mut newest: u64 = self.pending.get(&row)?.as_deref().map_or(Ok(0), parse)?;
+
+        for json in &effects.events {
+            newest += 1;
+            changes.insert(address.event(newest), Some(json.clone().into()));
+            changes.extend((newest > EVENTS_KEPT).then(|| (address.event(newest - EVENTS_KEPT), None)));
+        }
+
+        // The number outlasts a deletion, so that no id is used twice.
+        if newest > 0 {
+            let expiry = effects
+                .deletes
+                .then(|| rows::at_time(rows::EXPIRY, self.now_ms() + KEPT_AFTER_DELETION_MS, &row));
+            for row in expiry.into_iter().chain([row]) {
+                changes.insert(row, Some(stored(&newest)?.into()));
+            }
+        }
+        Ok(())
+    }
+
+    fn events(&self, address: &Address, after: Option<u64>) -> Result<Events, EntityError> {
+        let stored = &self.pending.stored;
+        let newest = stored.read(&address.newest_event())?.unwrap_or(0);
+        let Some(after) = after.filter(|after| *after != newest) else {
+            return Ok(Events { after: newest, events: Vec::new() });
+        };
+
+        let first = address.event(after.saturating_add(1));
+        let page = stored.page(&rows::between(first.clone(), address.event(newest + 1)), PAGE_BYTES)?;
+        if page.rows.first().is_none_or(|(row, _)| row.0 != first) {
+            return Err(EntityError::Behind { newest });
+        }
+        Ok(Events { after, events: page.rows.into_iter().map(|(_, json)| json).collect() })
+    }
+
+    pub(super) fn follow(&mut self, address: Address, after: Option<u64>, reply: ReplyTo) {
+        match (self.events(&address, after), after) {
+            (Ok(found), Some(after)) if found.events.is_empty() => {
+                let until = self.now() + EVENTS_WAIT;
+                self.followers.by_key.entry(address).or_default().push(Waiting { after, until, reply });
+            }
+            // The next leader can read them.
+            (Err(_), _) if self.pending.stored.is_damaged() => reply.send(Err(Fault::Busy)),
+            (found, _) => reply.send(found.map_err(Fault::Error).and_then(|found| encoded(&found))),
+        }
+    }
+
+    pub(super) fn wake_followers(&mut self, row: &[u8]) {
+        let Some(address) = Address::of_row(row) else { return };
+        for Waiting { after, reply, .. } in self.followers.by_key.remove(&address).unwrap_or_default() {
+            self.follow(address.clone(), Some(after), reply);
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! Carries out timers, messages and effects once they are committed and due. Only the leader does, so they need no
+//! claims. Pauses and attempts are those of the other modules.
+//!
+//! A cursor passes each due row of an index once. If the job gets no place, the cursor goes on, and the account that
+//! lacks one remembers the row. So a backlog takes no memory, and holds no other job up.
+
+use super::calls::Invocation;
+use super::pending::Changes;
+use super::{Background, Completion, Leader};
+use crate::call::caller::Caller;
+use crate::call::protocol::{Call, Fault, Identity, ReplyTo, Task};
+use crate::error::EntityError;
+use crate::store::rows::{self, Address, DUE, join};
+use bytes::Bytes;
+use ringwork_cluster::outbox::attempt;
+use ringwork_core::internal::shares::{Account, Accounts, Shares};
+use ringwork_core::knobs;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Delivery, Job};
+use ringwork_core::module::store::KeyRange;
+use ringwork_core::wire::{Wire, stored};
+use ringwork_platform::time::Moment;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The jobs of one group that run at a time.
+const RUNNING_MAX: usize = 256;
+/// The rows of an index that are read at a time, and those that a cursor passes in one round.
+const PAGE_ROWS: usize = 16;
+const ROUND_ROWS_MAX: usize = 512;
+/// The methods of timers run within a round. After this time, the rest waits for the next one.
+const ROUND_WITHIN: Duration = Duration::from_millis(50);
+/// A deletion removes the timers of its key in one entry.
+const DELETED_TIMERS_MAX: usize = 10_000;
+/// After a failed read, all jobs are looked at again.
+const RESCAN_AFTER_MS: u64 = 1000;
+
+/// The value of a job's row.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredJob(pub(crate) Job);
+
+impl Wire for StoredJob {}
+
+/// The jobs of an index before `row` have been started, and none after it is due before `due_ms`.
+#[derive(Default)]
+struct Cursor {
+    row: Bytes,
+    due_ms: u64,
+}
+
+/// When the job of an index row is due, and its own row.
+fn due(index: &[u8]) -> Option<(u64, &[u8])> {
+    rows::timed(index).map(|(time_ms, row)| (if index[0] == DUE { time_ms } else { 0 }, row))
+}
+
+/// The message with the result of an effect, if it has one. The error says why the attempt has failed.
+pub(crate) type Attempted = Result<Option<Action>, String>;
+
+struct Running {
+    accounts: Accounts,
+    since: Moment,
+    _task: Option<Background>,
+}
+
+/// The rows of an index among which an account has jobs that have got no place.
+struct Skipped {
+    first: Bytes,
+    last: Bytes,
+    /// Those of the first job.
+    accounts: Accounts,
+}
+
+pub(super) struct Jobs {
+    at_once: Cursor,
+    later: Cursor,
+    /// The two indexes take turns, so that neither can keep the other waiting.
+    is_later_first: bool,
+    rescan_ms: Option<u64>,
+    shares: Shares,
+    running: BTreeMap<CallId, Running>,
+    /// By account, and by the kind of the index.
+    skipped: BTreeMap<(Account, u8), Skipped>,
+    /// A skipped job may get a place now.
+    may_resume: bool,
+    /// The last round has left due rows for the next one.
+    has_more: bool,
+    /// The results that wait for the snapshot of a backup.
+    held: Vec<(Address, Job, Attempted)>,
+}
+
+impl Jobs {
+    pub(super) fn new() -> Self {
+        let (at_once, later, is_later_first, rescan_ms) = Default::default();
+        let (running, skipped, may_resume, has_more, held) = Default::default();
+        let shares = Shares::new(16 * knobs::bound("running jobs of a group", RUNNING_MAX / 16));
+        Self {
+            at_once,
+            later,
+            is_later_first,
+            rescan_ms,
+            shares,
+            running,
+            skipped,
+            may_resume,
+            has_more,
+            held,
+        }
+    }
+
+    pub(super) fn take_has_more(&mut self) -> bool {
+        std::mem::take(&mut self.has_more)
+    }
+
+    /// The parts of the indexes that have due jobs without a place.
+    pub(super) fn waiting_rows(&self, now_ms: u64) -> Vec<KeyRange> {
+        let of_index = |(kind, cursor, until_ms): (u8, &Cursor, u64)| {
+            let skipped = self.skipped.iter().filter(|((_, of), _)| *of == kind).map(|(_, it)| &it.first);
+            let behind = (self.shares.is_full() && cursor.due_ms <= now_ms).then_some(&cursor.row);
+            let first = skipped.chain(behind).min()?.clone().max(join(&[&[kind]]));
+            Some(rows::between(first, rows::at_time(kind, until_ms, &[])))
+        };
+        let indexes = [(rows::AT_ONCE, &self.at_once, u64::MAX), (DUE, &self.later, now_ms)];
+        indexes.into_iter().filter_map(of_index).collect()
+    }
+
+    fn skip(&mut self, account: Account, index: &Bytes, accounts: Accounts) {
+        let new = || Skipped { first: index.clone(), last: index.clone(), accounts };
+        let skipped = self.skipped.entry((account, index[0])).or_insert_with(new);
+        if *index < skipped.first {
+            (skipped.first, skipped.accounts) = (index.clone(), accounts);
+        } else if *index > skipped.last {
+            skipped.last = index.clone();
+        }
+    }
+
+    pub(super) fn are_running(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    /// Returns whether the job is now the next one.
+    pub(super) fn note_due(&mut self, row: &Bytes) -> bool {
+        let cursor = self.cursor(row[0]);
+        if *row < cursor.row {
+            cursor.row = row.clone();
+        }
+        let due_ms = due(row).map_or(0, |(due_ms, _)| due_ms);
+        cursor.due_ms = cursor.due_ms.min(due_ms);
+        cursor.due_ms == due_ms
+    }
+
+    fn cursor(&mut self, kind: u8) -> &mut Cursor {
+        if kind == DUE { &mut self.later } else { &mut self.at_once }
+    }
+}
+
+/// Delivers a message to an entity.
+pub(crate) async fn deliver(caller: &Arc<Caller>, action: Action, identity: Identity) -> Result<(), String> {
+    let address = Address::new(&action.service, &action.key).map_err(|error| error.to_string())?;
+    let group = caller.group_of(&address);
+    let call = Call { address, method: action.name, arguments: action.body, user: None, identity };
+    caller.run(group, Task::Call(call), ATTEMPT_WITHIN).await.map(drop).map_err(|error| error.to_string())
+}
+
+fn job_in(value: Option<Bytes>) -> Result<Option<Job>, EntityError> {
+    Ok(value.as_deref().map(crate::store::disk::parse).transpose()?.map(|StoredJob(job)| job))
+}
+
+impl Leader {
+    /// When the next job can start, in milliseconds since 1970.
+    pub(crate) fn next_due_ms(&self) -> u64 {
+        let due_ms = self.jobs.at_once.due_ms.min(self.jobs.later.due_ms);
+        let due_ms = if self.jobs.may_resume { 0 } else { due_ms };
+        if self.jobs.shares.is_full() || self.is_restoring() { u64::MAX } else { due_ms }
+    }
+
+    /// Whether a job has neither ended nor been replaced.
+    pub(super) fn has_job(&self, address: &Address, job: &Job) -> Result<bool, EntityError> {
+        self.has_job_in(&address.job(job), job.id())
+    }
+
+    pub(super) fn has_job_in(&self, row: &[u8], id: CallId) -> Result<bool, EntityError> {
+        Ok(job_in(self.pending.get(row)?)?.is_some_and(|found| found.id() == id))
+    }
+
+    pub(super) fn remove_job(&self, row: Bytes, changes: &mut Changes) -> Result<(), EntityError> {
+        let value = changes.get(&row).cloned().map_or_else(|| self.pending.get(&row), Ok)?;
+        if let Some(job) = job_in(value)? {
+            changes.extend(rows::indexes_of(&row, &job).chain([row]).map(|row| (row, None)));
+        }
+        Ok(())
+    }
+
+    /// Replaces the job of the same name. One that is done is removed.
+    pub(super) fn put_job(
+        &self,
+        address: &Address,
+        job: &Job,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let row = address.job(job);
+        self.remove_job(row.clone(), changes)?;
+        if job.action().is_some() {
+            changes.extend(rows::indexes_of(&row, job).map(|index| (index, Some(Bytes::new()))));
+            changes.insert(row, Some(stored(&StoredJob(job.clone()))?.into()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_timers(&self, address: &Address, changes: &mut Changes) -> Result<(), EntityError> {
+        let timers =
+            self.pending.candidates(&KeyRange::prefix(&address.timer("")), DELETED_TIMERS_MAX + 1)?;
+        EntityError::limit("or more timers of a key that is deleted", timers.len(), DELETED_TIMERS_MAX)?;
+        timers.into_iter().try_for_each(|row| self.remove_job(row, changes))
+    }
+
+    /// An operator can delete a key with any number of timers. The call is repeated until one entry holds the rest.
+    pub(super) fn remove_excess_timers(&mut self, address: &Address) -> Result<(), Fault> {
+        let timers =
+            self.pending.candidates(&KeyRange::prefix(&address.timer("")), DELETED_TIMERS_MAX + 1)?;
+        if timers.len() <= DELETED_TIMERS_MAX {
+            return Ok(());
+        }
+
+        let mut changes = Changes::new();
+        timers.into_iter().try_for_each(|row| self.remove_job(row, &mut changes))?;
+        self.pending.write(changes);
+        Err(Fault::Busy)
+    }
+
+    pub(super) fn replace_job(&mut self, address: &Address, job: Job) -> Result<(), EntityError> {
+        let mut changes = Changes::new();
+        if self.has_job(address, &job)? {
+            self.put_job(address, &job, &mut changes)?;
+        }
+        self.pending.write(changes);
+        Ok(())
+    }
+
+    pub(super) fn start_jobs(&mut self) -> Result<(), EntityError> {
+        for (address, job, result) in std::mem::take(&mut self.jobs.held) {
+            self.end_job(address, job, result);
+        }
+        let now_ms = self.now_ms();
+        if self.jobs.rescan_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            (self.jobs.at_once, self.jobs.later) = Default::default();
+        }
+        if now_ms < self.next_due_ms() {
+            return Ok(());
+        }
+
+        let until = self.now() + ROUND_WITHIN;
+        self.jobs.is_later_first ^= true;
+        let kinds = if self.jobs.is_later_first { [DUE, rows::AT_ONCE] } else { [rows::AT_ONCE, DUE] };
+        self.resume_skipped(until);
+        kinds.into_iter().try_for_each(|kind| self.start_due(kind, now_ms, until))
+    }
+
+    fn start_due(&mut self, kind: u8, now_ms: u64, until: Moment) -> Result<(), EntityError> {
+        let cursor = self.jobs.cursor(kind);
+        if now_ms < cursor.due_ms {
+            return Ok(());
+        }
+
+        let range = rows::between(cursor.row.clone().max(join(&[&[kind]])), join(&[&[kind + 1]]));
+        cursor.due_ms = now_ms + RESCAN_AFTER_MS;
+        let (mut found, mut next_ms) = (Vec::new(), u64::MAX);
+        self.pending.stored.scan(&range, |index, _| {
+            let due_ms = due(index).map_or(0, |(due_ms, _)| due_ms);
+            if due_ms > now_ms || found.len() == ROUND_ROWS_MAX {
+                next_ms = due_ms;
+            } else {
+                found.push(Bytes::copy_from_slice(index));
+            }
+            next_ms == u64::MAX && due_ms <= now_ms
+        })?;
+
+        for (number, index) in found.into_iter().enumerate() {
+            if self.jobs.shares.is_full() || number > 0 && self.now() > until {
+                next_ms = 0;
+                break;
+            }
+            self.jobs.cursor(kind).row = join(&[&index, &[0]]);
+            self.offer(&index, None);
+        }
+        self.jobs.cursor(kind).due_ms = next_ms;
+        self.jobs.has_more |= next_ms <= now_ms && !self.jobs.shares.is_full();
+        Ok(())
+    }
+
+    /// Starts the skipped jobs of each account that has a place again.
+    fn resume_skipped(&mut self, until: Moment) {
+        if !std::mem::take(&mut self.jobs.may_resume) {
+            return;
+        }
+
+        let Jobs { skipped, shares, .. } = &self.jobs;
+        let ready =
+            skipped.iter().filter(|((account, _), it)| shares.obstacle(&it.accounts) != Some(*account));
+        // The oldest job first, whichever account it has.
+        let mut ready = Vec::from_iter(ready.map(|(of, it)| (it.first.slice(1..), *of)));
+        ready.sort_unstable();
+
+        for (_, (account, kind)) in ready {
+            if self.jobs.shares.is_full() {
+                return;
+            }
+            if self.now() > until {
+                return (self.jobs.may_resume, self.jobs.has_more) = (true, true);
+            }
+            if let Err(error) = self.resume(account, kind, until) {
+                self.rescan_later(&error);
+            }
+        }
+    }
+
+    fn resume(&mut self, account: Account, kind: u8, until: Moment) -> Result<(), EntityError> {
+        let Some(Skipped { mut first, last, accounts }) = self.jobs.skipped.remove(&(account, kind)) else {
+            return Ok(());
+        };
+
+        let end = join(&[&last, &[0]]);
+        'round: for _ in 0..ROUND_ROWS_MAX / PAGE_ROWS {
+            let page = self.pending.stored.keys(&rows::between(first.clone(), end.clone()), PAGE_ROWS)?;
+            for index in &page {
+                self.offer(index, Some(account));
+                if let Some(again) = self.jobs.skipped.get_mut(&(account, kind)) {
+                    again.last = last;
+                    return Ok(());
+                }
+                if *index == last {
+                    return Ok(());
+                }
+                first = join(&[index, &[0]]);
+                if self.now() > until {
+                    break 'round;
+                }
+            }
+            if page.len() < PAGE_ROWS {
+                return Ok(());
+            }
+        }
+
+        self.jobs.skipped.insert((account, kind), Skipped { first, last, accounts });
+        (self.jobs.may_resume, self.jobs.has_more) = (true, true);
+        Ok(())
+    }
+
+    /// Starts the job of an index row, or skips it. With an account, other jobs are left alone.
+    fn offer(&mut self, index: &Bytes, only: Option<Account>) {
+        let (Some((_, row)), Some(address)) = (due(index), Address::of_row(index)) else { return };
+        // A job that has just been changed is noted again when that is stored.
+        if self.pending.unstored(row).is_some() {
+            return;
+        }
+        let job = match self.pending.get(row).map_err(EntityError::from).and_then(job_in) {
+            Ok(Some(job)) => job,
+            Ok(None) => return,
+            Err(error) => return self.rescan_later(&error),
+        };
+
+        let accounts = Accounts::of(address.entity(), job.name(), job.action());
+        if only.is_none_or(|account| accounts.has(account))
+            && let Err(account) = self.start_job(address, job, accounts)
+        {
+            self.jobs.skip(account, index, accounts);
+        }
+    }
+
+    fn rescan_later(&mut self, error: &EntityError) {
+        tracing::error!(group = self.group, %error, "cannot read a job of entities");
+        self.jobs.rescan_ms = self.jobs.rescan_ms.or(Some(self.now_ms() + RESCAN_AFTER_MS));
+    }
+
+    /// The error is the account that has no place for it.
+    pub(super) fn start_job(
+        &mut self,
+        address: Address,
+        job: Job,
+        accounts: Accounts,
+    ) -> Result<(), Account> {
+        let id = job.id();
+        let Some(delivery) = Delivery::of(&job).filter(|_| !self.jobs.running.contains_key(&id)) else {
+            return Ok(());
+        };
+        self.jobs.shares.take(&accounts)?;
+        let running = Running { accounts, since: self.now(), _task: None };
+
+        if job.is_timer() {
+            self.jobs.running.insert(id, running);
+            let Action { name: method, body: arguments, .. } = delivery.action;
+            let call =
+                Call { address, method, arguments, user: None, identity: Identity::Timer(Box::new(job)) };
+            self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default() });
+            return Ok(());
+        }
+
+        let (local, notify) = (self.local.clone(), self.notify.clone());
+        let task = Background::spawn(async move {
+            let attempted = if local.entities.contains_key(delivery.action.service.as_str()) {
+                deliver(&local.caller, delivery.action, Identity::Message(id)).await.map(|()| None)
+            } else {
+                Box::pin(attempt::run(&local.node, address.entity(), &job)).await
+            };
+            notify(Completion::Job(address, Box::new(job), attempted));
+        });
+        self.jobs.running.insert(id, Running { _task: Some(task), ..running });
+        Ok(())
+    }
+
+    pub(super) fn end_job(&mut self, address: Address, job: Job, attempted: Attempted) {
+        if self.holds_messages() && !job.is_timer() {
+            return self.jobs.held.push((address, job, attempted));
+        }
+        if let Some(Running { accounts, since, .. }) = self.jobs.running.remove(&job.id()) {
+            let took = self.now().saturating_sub(since);
+            self.jobs.shares.give_back(&accounts, Some(took));
+            self.jobs.may_resume = !self.jobs.skipped.is_empty();
+        }
+
+        // A job that is started at once may be due later by this leader's clock.
+        let counted = attempted.is_err().then(|| job.claimed(job.due_ms()?)).flatten();
+        let job = attempt::concluded(&self.local.node, address.entity(), counted.unwrap_or(job), attempted);
+        if let Err(error) = self.replace_job(&address, job) {
+            self.rescan_later(&error);
+        }
+    }
+}

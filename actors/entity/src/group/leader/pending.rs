@@ -1,0 +1,162 @@
+//! The rows of a leader that are not in the store yet, and the replies that wait for them.
+//!
+//! A call sees the rows of earlier calls before they are committed. That is safe because its own reply waits for them,
+//! and because a leader's entries are committed in order or not at all. So one key handles many calls in a round.
+
+use super::expiring::Expiring;
+use crate::call::protocol::{Answer, Read, ReplyTo};
+use crate::raft::{Replica, Ticket};
+use crate::store::disk::Table;
+use crate::store::rows::Address;
+use bytes::Bytes;
+use ringwork_core::knobs;
+use ringwork_core::module::store::{KeyRange, StoreError};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{WireError, codec};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// An entry takes no further call beyond this size.
+const ENTRY_BYTES: usize = 256 * 1024;
+/// Beyond these, a group refuses calls.
+const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
+const WAITING_MAX: usize = 4096;
+
+/// Rows that are stored together. `None` removes one.
+pub(super) type Changes = BTreeMap<Bytes, Option<Bytes>>;
+
+/// The content of an entry.
+pub(crate) type EntryRows = Vec<(Blob, Option<Blob>)>;
+
+/// Work that needs committed rows.
+pub(super) enum Deferred {
+    Read(Read, ReplyTo),
+    /// Begins the `async` method that has locked this key.
+    Begin(Address),
+}
+
+/// What becomes one entry.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) changes: Changes,
+    pub(super) deferred: Vec<Deferred>,
+    replies: Vec<(ReplyTo, Answer)>,
+    bytes: usize,
+    reply_bytes: usize,
+    ticket: Option<Ticket>,
+    is_committed: bool,
+}
+
+pub(super) struct Pending {
+    pub(super) stored: Table,
+    pub(super) expiring: Expiring,
+    batches: VecDeque<Batch>,
+}
+
+impl Pending {
+    pub(super) fn new(stored: Table) -> Self {
+        Self { stored, expiring: Expiring::default(), batches: VecDeque::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let sum = |of: fn(&Batch) -> usize| self.batches.iter().map(of).sum::<usize>();
+        sum(|batch| batch.bytes + batch.reply_bytes) >= WAITING_BYTES_MAX
+            || sum(|batch| batch.replies.len() + batch.deferred.len()) >= WAITING_MAX
+    }
+
+    pub(super) fn unstored(&self, row: &[u8]) -> Option<&Option<Bytes>> {
+        self.batches.iter().rev().find_map(|batch| batch.changes.get(row))
+    }
+
+    pub(super) fn get(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.unstored(row).map_or_else(|| self.stored.get(row), |value| Ok(value.clone()))
+    }
+
+    /// Up to `most` stored rows of a range and all that wait, of which some may have been removed.
+    pub(super) fn candidates(&self, range: &KeyRange, most: usize) -> Result<BTreeSet<Bytes>, StoreError> {
+        let waiting = self.batches.iter().flat_map(|batch| batch.changes.range::<[u8], _>(range.bounds()));
+        Ok(self.stored.keys(range, most)?.into_iter().chain(waiting.map(|(row, _)| row.clone())).collect())
+    }
+
+    fn open(&mut self, bytes_max: usize) -> &mut Batch {
+        if self.batches.back().is_none_or(|last| last.ticket.is_some() || last.bytes >= bytes_max) {
+            self.batches.push_back(Batch::default());
+        }
+        let last = self.batches.len() - 1;
+        &mut self.batches[last]
+    }
+
+    pub(super) fn write(&mut self, changes: Changes) {
+        if changes.is_empty() {
+            return;
+        }
+        changes.iter().filter(|(_, value)| value.is_some()).for_each(|(row, _)| self.expiring.add(row));
+
+        let batch = self.open(knobs::bound("KiB of an entry", ENTRY_BYTES / 1024) * 1024);
+        for (row, value) in changes {
+            let row_bytes = row.len();
+            let bytes = |value: &Option<Bytes>| row_bytes + value.as_ref().map_or(0, Bytes::len);
+            batch.bytes += bytes(&value);
+            batch.bytes -= batch.changes.insert(row, value).as_ref().map_or(0, bytes);
+        }
+    }
+
+    /// Lets the next rows begin another entry.
+    pub(super) fn cut(&mut self) {
+        self.open(0);
+    }
+
+    /// Sends an answer when all rows so far are committed, and a majority has confirmed the leadership.
+    pub(super) fn reply(&mut self, reply: ReplyTo, answer: Answer) {
+        let batch = self.open(usize::MAX);
+        batch.reply_bytes += answer.as_ref().map_or(0, |reply| reply.len());
+        batch.replies.push((reply, answer));
+    }
+
+    /// Like [`Self::reply`], and waits until the rows are in the store.
+    pub(super) fn defer(&mut self, deferred: Deferred) {
+        self.open(usize::MAX).deferred.push(deferred);
+    }
+
+    /// Replies to what is committed, and proposes the next batch.
+    pub(super) fn advance(&mut self, replica: &mut Replica) -> Result<(), WireError> {
+        for batch in &mut self.batches {
+            let ticket = match batch.ticket {
+                Some(ticket) => ticket,
+                None if batch.changes.is_empty() => replica.confirm(),
+                None => {
+                    let rows =
+                        batch.changes.iter().map(|(row, value)| (Blob(row.clone()), value.clone().map(Blob)));
+                    let mut entry = Vec::with_capacity(batch.bytes + 8 * batch.changes.len());
+                    codec::encode_into(&EntryRows::from_iter(rows), &mut entry)?;
+                    replica.propose(entry.into())
+                }
+            };
+            batch.ticket = Some(ticket);
+            if !replica.has_reached(ticket) {
+                break;
+            }
+
+            batch.is_committed = true;
+            batch.replies.drain(..).for_each(|(reply, answer)| reply.send(answer));
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::advance`] would propose something.
+    pub(super) fn can_propose(&self) -> bool {
+        self.batches.front().is_some_and(|batch| batch.ticket.is_none())
+    }
+
+    /// To be called when the round has been stored.
+    pub(super) fn take_stored(&mut self) -> Option<Batch> {
+        self.batches.pop_front_if(|batch| batch.is_committed)
+    }
+
+    pub(super) fn take_all(&mut self) -> Changes {
+        self.batches.drain(..).flat_map(|batch| batch.changes).collect()
+    }
+}

@@ -1,0 +1,126 @@
+//! Takes a snapshot of all groups, reads it, and restores it. An item of the backup is one row with its key.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::protocol::{Fault, Read, ReplyTo, Request, RestoreStep, Task};
+use crate::error::EntityError;
+use crate::group::node_state::NodeState;
+use crate::store::disk::{self, GroupId};
+use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT};
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use ringwork_cluster::backup::{Page, rows};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, codec, from_stored, stored};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The snapshot of a node that has no groups.
+pub(crate) const EMPTY: &str = "empty";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Item(pub(crate) Blob, pub(crate) Blob);
+
+impl Wire for Item {}
+
+/// Waits for all groups, also if one fails.
+async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
+    let results = join_all(caller.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
+    results.into_iter().collect()
+}
+
+/// Returns the id of the snapshot.
+pub(crate) async fn snapshot(local: &NodeState) -> Result<String, EntityError> {
+    let id = local.random();
+    // If a group has no leader, the others need not hold their messages back.
+    at_all(&local.caller, Task::Read(Read::Members)).await?;
+    at_all(&local.caller, Task::Hold(id)).await?;
+    at_all(&local.caller, Task::Read(Read::Snapshot(id))).await?;
+    Ok(id.to_string())
+}
+
+pub(crate) async fn read(
+    caller: &Caller,
+    snapshot: &str,
+    group: GroupId,
+    from: Bytes,
+    bytes: usize,
+) -> Result<Page, EntityError> {
+    let mut page = Page::default();
+    if snapshot == EMPTY || !caller.groups().contains(&group) {
+        return Ok(page);
+    }
+    let gone = || {
+        EntityError::Refused(format!("the node with the snapshot of group {group} is down, or was restarted"))
+    };
+    let id = snapshot.parse().map_err(|_| gone())?;
+    let members = caller.members();
+    members
+        .iter()
+        .for_each(|node| caller.send(*node, Request::KeepSnapshot { id }, WITHIN, ReplyTo::default()));
+
+    for node in caller.known_leader(group).into_iter().chain(members) {
+        let request = Request::ReadSnapshot { id, group, from: Blob(from.clone()), bytes };
+        let found: disk::Page = match caller.ask_node(node, request, WITHIN).await {
+            Ok(found) => found,
+            Err(Fault::Error(error)) => return Err(error),
+            Err(_) => continue,
+        };
+
+        let mut items = Vec::new();
+        for (row, value) in
+            found.rows.into_iter().filter(|(row, _)| row[0] != HORIZON || row[1] == MESSAGE_RECEIPT)
+        {
+            rows::put(&mut items, &row, &stored(&Item(row.clone(), value))?);
+        }
+        (page.rows, page.next) = (items.into(), found.next);
+        return Ok(page);
+    }
+    Err(gone())
+}
+
+/// [`EntityError::Conflict`] means that the cluster has entities.
+pub(crate) async fn begin(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
+    let step = |step| at_all(caller, Task::Restore(backup.to_owned(), step));
+    let begun = match step(RestoreStep::Check).await {
+        Ok(finished) if finished.iter().all(|one| codec::decode(one).unwrap_or(false)) => {
+            Err(EntityError::Conflict)
+        }
+        Ok(_) => step(RestoreStep::Begin).await.map(drop),
+        Err(error) => Err(error),
+    };
+
+    // An earlier attempt may have closed some groups before a call wrote to another one.
+    if begun == Err(EntityError::Conflict) {
+        step(RestoreStep::Cancel).await?;
+    }
+    begun
+}
+
+pub(crate) async fn write(local: &NodeState, backup: &str, items: Vec<Bytes>) -> Result<(), EntityError> {
+    let caller = &local.caller;
+    let mut by_group: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
+    for item in items {
+        let Item(row, value) = from_stored(&item)?;
+        EntityError::limit(
+            "bytes in the key of a row",
+            row.len(),
+            ringwork_core::limits::STORE_KEY_BYTES_MAX,
+        )?;
+        let groups = match Address::of_row(&row).map(|address| caller.group_of(&address)) {
+            Some(group) => group..group + 1,
+            None if *row == [HORIZON, MESSAGE_RECEIPT] => caller.groups(),
+            None => return Err(EntityError::Wrong("an item is no row of an entity".to_owned())),
+        };
+        groups.for_each(|group| by_group.entry(group).or_default().push((row.clone(), value.clone())));
+    }
+
+    let write = |(group, rows)| {
+        caller.run(group, Task::Restore(backup.to_owned(), RestoreStep::Write(rows)), 3 * WITHIN)
+    };
+    try_join_all(by_group.into_iter().map(write)).await.map(drop)
+}
+
+pub(crate) async fn finish(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
+    at_all(caller, Task::Restore(backup.to_owned(), RestoreStep::Finish)).await.map(drop)
+}

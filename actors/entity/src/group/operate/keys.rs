@@ -1,0 +1,102 @@
+//! Lists the keys of an entity, and shows or repairs one.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::protocol::{Call, Identity, Read, Task};
+use crate::error::EntityError;
+use crate::store::disk::{GroupId, parse};
+use crate::store::rows::{self, Address};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwork_core::wire::blob::Blob;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+pub(crate) const KEYS_MAX: usize = 1000;
+const GROUPS_AT_A_TIME: usize = 16;
+
+/// Keys in ascending order.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct EntityKeys {
+    pub(crate) keys: Vec<String>,
+    /// The value of `after` for the next page; null at the end.
+    pub(crate) next: Option<String>,
+}
+
+/// One key of an entity.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct EntityKey {
+    group: GroupId,
+    leader: Option<String>,
+    /// All stored fields; null if the key has no state.
+    state: serde_json::Value,
+    /// The version of the entity that has stored the state.
+    version: Option<u32>,
+    bytes: usize,
+    newest_event: u64,
+    /// The names of the first thousand.
+    timers: Vec<String>,
+}
+
+impl EntityKey {
+    pub(crate) fn unused(group: GroupId) -> Self {
+        Self { group, ..Self::default() }
+    }
+}
+
+pub(crate) async fn list(
+    caller: &Arc<Caller>,
+    entity: &str,
+    prefix: &str,
+    after: Option<&str>,
+    most: usize,
+) -> Result<EntityKeys, EntityError> {
+    let from = Blob(after.map(|after| rows::states(entity, &format!("{after}\0"))).unwrap_or_default());
+    let prefix = Blob(rows::states(entity, prefix));
+    // Keys spread evenly. If one group has more than this, the page ends with its last one.
+    let share = (4 * most / caller.groups().len() + 16).min(most + 1);
+    let read =
+        |group| caller.read(group, Read::Keys { prefix: prefix.clone(), from: from.clone(), most: share });
+    let pages: Vec<Vec<Blob>> =
+        stream::iter(caller.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_collect().await?;
+
+    let end = pages.iter().filter_map(|page| page.get(share - 1)).min();
+    let mut rows = Vec::from_iter(pages.iter().flatten().filter(|row| end.is_none_or(|end| *row <= end)));
+    rows.sort();
+    let has_more = end.is_some() || rows.len() > most;
+
+    let keys =
+        Vec::from_iter(rows.iter().take(most).filter_map(|row| Some(Address::of_row(row)?.key().to_owned())));
+    Ok(EntityKeys { next: keys.last().filter(|_| has_more).cloned(), keys })
+}
+
+pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<EntityKey, EntityError> {
+    let group = caller.group_of(address);
+    let state: Option<Blob> = caller.read(group, Read::Row(Blob(address.state()))).await?;
+    let newest: Option<Blob> = caller.read(group, Read::Row(Blob(address.newest_event()))).await?;
+    let prefix = Blob(address.timer(""));
+    let name_at = prefix.len();
+    let timers: Vec<Blob> =
+        caller.read(group, Read::Keys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
+
+    Ok(EntityKey {
+        group,
+        leader: caller.known_leader(group).map(|node| caller.names(&[node])),
+        state: state.as_deref().map(crate::call::state::shown).unwrap_or_default(),
+        version: state.as_deref().map(|state| crate::call::state::split(state).0),
+        bytes: state.map_or(0, |state| state.len()),
+        newest_event: newest.as_deref().map_or(Ok(0), parse)?,
+        timers: timers.iter().map(|row| String::from_utf8_lossy(&row[name_at..]).into_owned()).collect(),
+    })
+}
+
+/// Runs one of the methods of operators. It waits for its turn like any other call.
+pub(crate) async fn repair(
+    caller: &Arc<Caller>,
+    address: Address,
+    method: &str,
+    arguments: Blob,
+) -> Result<(), EntityError> {
+    let (group, identity) = (caller.group_of(&address), Identity::Call(caller.new_id()));
+    let call = Call { address, method: method.to_owned(), arguments, user: None, identity };
+    caller.run(group, Task::Call(call), WITHIN).await.map(drop)
+}

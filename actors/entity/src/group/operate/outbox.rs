@@ -1,0 +1,46 @@
+//! The jobs of entities for `ringwork outbox`.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::protocol::{Read, Task};
+use crate::error::EntityError;
+use crate::group::leader::StoredJob;
+use crate::store::disk::parse;
+use crate::store::rows::{Address, FAILING};
+use futures_util::future::try_join_all;
+use ringwork_core::module::outbox::Job;
+use ringwork_core::wire::blob::Blob;
+use std::sync::Arc;
+
+const JOBS_AT_A_TIME: usize = 32;
+
+pub(crate) async fn failing(
+    caller: &Arc<Caller>,
+    wanted: &dyn Fn(&Job) -> bool,
+    most: usize,
+) -> Result<Vec<(String, Job)>, EntityError> {
+    let mut found = Vec::new();
+    for group in caller.groups() {
+        let mut from = Blob::default();
+        while found.len() < most {
+            let read = Read::Keys { prefix: vec![FAILING].into(), from, most: JOBS_AT_A_TIME };
+            let indexes: Vec<Blob> = caller.read(group, read).await?;
+            let Some(last) = indexes.last() else { break };
+            from = [last, &[0][..]].concat().into();
+
+            let rows =
+                indexes.iter().map(|index| caller.read::<Option<Blob>>(group, Read::Row(index[1..].into())));
+            for (index, row) in indexes.iter().zip(try_join_all(rows).await?) {
+                let Some((address, row)) = Address::of_row(index).zip(row) else { continue };
+                let StoredJob(job) = parse(&row)?;
+                found.extend(wanted(&job).then(|| (address.entity().to_owned(), job)));
+            }
+        }
+    }
+    found.truncate(most);
+    Ok(found)
+}
+
+pub(crate) async fn replace(caller: &Arc<Caller>, entity: &str, job: Job) -> Result<(), EntityError> {
+    let address = Address::new(entity, job.name().key())?;
+    caller.run(caller.group_of(&address), Task::ReplaceJob(address, Box::new(job)), WITHIN).await.map(drop)
+}

@@ -1,0 +1,215 @@
+//! Asks all nodes for their replicas, to show the groups, and to restart those that have lost their majority for good.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::protocol::{Order, ReplicaStatus, Request};
+use crate::error::EntityError;
+use crate::group::node_state::NodeState;
+use crate::raft::message::{Config, ReplicaId};
+use crate::store::disk::GroupId;
+use crate::store::placement;
+use futures_util::future::join_all;
+use ringwork_core::cluster::membership::Status;
+use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::internal::features::DISK_HEALTH;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// A recovered group skips the terms that its lost replicas may have used.
+const SKIPPED_TERMS: u64 = 1_000_000;
+
+/// One group of entities.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct EntityGroup {
+    pub(crate) group: GroupId,
+    /// `ok`, `moving`, `healing`, `at risk`, `no leader`, `no majority`, or `lost`: the majority cannot come back.
+    pub(crate) state: String,
+    pub(crate) leader: Option<String>,
+    pub(crate) term: u64,
+    pub(crate) voters: Vec<String>,
+    /// The voters that do not answer, or have lost their replicas.
+    pub(crate) missing: Vec<String>,
+    /// The entries that the slowest replica lacks.
+    pub(crate) lag: u64,
+}
+
+/// A group that is restarted.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RecoveredGroup {
+    pub(crate) group: GroupId,
+    /// The node with the most recent replica; null if none is left, and the group begins empty.
+    pub(crate) from: Option<String>,
+}
+
+struct Survey {
+    group: GroupId,
+    intended: Vec<NodeId>,
+    replicas: BTreeMap<NodeId, ReplicaStatus>,
+    silent: Vec<NodeId>,
+    /// The rows of each replica, with whether they are damaged. Only a recovery asks for them.
+    rows: BTreeMap<NodeId, (Generation, bool)>,
+}
+
+impl Survey {
+    async fn of(local: &NodeState, group: GroupId) -> Self {
+        let state = local.node.ring.load().state().clone();
+        let copies = local.creation.get().map_or(local.node.quorum.n_val, |(creation, _)| creation.copies);
+        let members =
+            state.members().filter(|(_, member)| member.status() != Status::Joining).map(|(node, _)| node);
+        let ask = async |node| {
+            let request = Request::Replica { group, order: Order::Status { doubts: false } };
+            (node, local.caller.ask_node::<Option<ReplicaStatus>>(node, request, ANSWER_WITHIN).await)
+        };
+
+        let intended = placement::intended(&state, group, copies);
+        let (replicas, silent, rows) = Default::default();
+        let mut survey = Self { group, intended, replicas, silent, rows };
+        for (node, answer) in join_all(members.map(ask)).await {
+            match answer {
+                Ok(replica) => survey.replicas.extend(replica.map(|replica| (node, replica))),
+                Err(_) => survey.silent.push(node),
+            }
+        }
+        survey
+    }
+
+    async fn ask_for_rows(&mut self, caller: &Caller) -> Result<(), EntityError> {
+        for node in self.replicas.keys() {
+            let request = Request::Replica { group: self.group, order: Order::Rows };
+            let rows = caller.ask_node::<Option<_>>(*node, request, ANSWER_WITHIN).await;
+            let rows =
+                rows.map_err(|_| EntityError::Refused(format!("no answer from {}", caller.names(&[*node]))))?;
+            self.rows.extend(rows.map(|rows| (*node, rows)));
+        }
+        Ok(())
+    }
+
+    /// Old rows come before damaged ones, in which any key can be missing.
+    fn best(&self) -> Option<(&NodeId, &ReplicaStatus)> {
+        let is_damaged = |node| self.rows.get(node).is_some_and(|(_, is_damaged)| *is_damaged);
+        let with_rows = self.replicas.iter().filter(|(_, replica)| replica.last.index > 0);
+        with_rows.max_by_key(|(node, replica)| (!replica.needs_copy, !is_damaged(*node), replica.last))
+    }
+
+    fn term(&self) -> u64 {
+        self.replicas.values().map(|replica| replica.term).max().unwrap_or(0)
+    }
+
+    fn leader(&self) -> Option<NodeId> {
+        let leaders = self.replicas.iter().filter(|(node, replica)| replica.leader == Some(**node));
+        leaders.max_by_key(|(_, replica)| replica.term).map(|(node, _)| *node)
+    }
+
+    fn has(&self, id: ReplicaId, node: NodeId) -> bool {
+        self.replicas.get(&node).is_some_and(|replica| replica.id == id)
+    }
+
+    fn is_lost(&self) -> bool {
+        let may_exist = |id, node| self.has(id, node) || self.silent.contains(&node);
+        let voters = self.replicas.values().filter(|replica| replica.config.is_voter(replica.id));
+        let latest = voters.max_by_key(|replica| replica.last);
+        let may_come_back =
+            latest.map_or(!self.silent.is_empty(), |replica| replica.config.has_majority(may_exist));
+        let mut replicas = self.replicas.values();
+        let has_no_rows = self.silent.is_empty() && replicas.all(|replica| replica.needs_copy);
+        has_no_rows || self.leader().is_none() && !may_come_back
+    }
+
+    fn shown(&self, caller: &Caller) -> EntityGroup {
+        let (config, last) =
+            self.best().map_or((Config::default(), 0), |(_, best)| (best.config.clone(), best.last.index));
+        let voters = || config.all().filter(|(id, _)| config.is_voter(*id));
+        let nodes = BTreeSet::from_iter(voters().map(|(_, node)| node));
+        let missing =
+            BTreeSet::from_iter(voters().filter(|(id, node)| !self.has(*id, *node)).map(|(_, node)| node));
+
+        let state = match config.spare_voters(|id, node| self.has(id, node)) {
+            _ if self.is_lost() => "lost",
+            None => "no majority",
+            _ if self.leader().is_none() => "no leader",
+            Some(0) if !missing.is_empty() => "at risk",
+            _ if voters().any(|(_, node)| self.replicas.get(&node).is_some_and(|it| it.needs_copy)) => {
+                "healing"
+            }
+            _ if config.all().count() != nodes.len() || nodes != self.intended.iter().copied().collect() => {
+                "moving"
+            }
+            _ => "ok",
+        };
+        let name = |node| caller.names(&[node]);
+        let names =
+            |nodes: BTreeSet<NodeId>| Vec::from_iter(BTreeSet::from_iter(nodes.into_iter().map(name)));
+        EntityGroup {
+            group: self.group,
+            state: state.to_owned(),
+            leader: self.leader().map(name),
+            term: self.term(),
+            voters: names(nodes),
+            missing: names(missing),
+            lag: self
+                .replicas
+                .values()
+                .map(|replica| last.saturating_sub(replica.last.index))
+                .max()
+                .unwrap_or(0),
+        }
+    }
+
+    /// All replicas take new ids, so that the former voters can never be a majority again. The best one goes on alone.
+    async fn recover(&self, caller: &Caller) -> Result<(), EntityError> {
+        let term = self.term() + SKIPPED_TERMS;
+        let last = match self.best() {
+            Some((node, best)) => (*node, Order::Retire { id: best.id, term: Some(term) }),
+            None => (self.intended[0], Order::Recreate { term }),
+        };
+        let others = self.replicas.iter().filter(|(node, _)| **node != last.0);
+
+        // Unless the chosen rows are whole, the others may have the last copy of something.
+        let keeps_others = self.best().is_some_and(|(_, best)| best.needs_copy);
+        let kept = self
+            .rows
+            .iter()
+            .filter(|(node, (_, is_damaged))| keeps_others && **node != last.0 && !is_damaged);
+        let kept = kept.map(|(node, (generation, _))| (*node, Order::Condemn { generation: *generation }));
+        let retired = others.map(|(node, it)| (*node, Order::Retire { id: it.id, term: None }));
+
+        for (node, order) in kept.chain(retired).chain([last]) {
+            let done =
+                caller.ask_node::<()>(node, Request::Replica { group: self.group, order }, WITHIN).await;
+            done.map_err(|_| EntityError::Unknown)?;
+        }
+        Ok(())
+    }
+}
+
+async fn survey(local: &NodeState) -> Vec<Survey> {
+    join_all(local.caller.groups().map(|group| Survey::of(local, group))).await
+}
+
+pub(crate) async fn groups(local: &NodeState) -> Vec<EntityGroup> {
+    survey(local).await.iter().map(|survey| survey.shown(&local.caller)).collect()
+}
+
+pub(crate) async fn recover(local: &NodeState, is_dry: bool) -> Result<Vec<RecoveredGroup>, EntityError> {
+    let caller = &local.caller;
+    let mut surveys = survey(local).await;
+    if let Some(survey) = surveys.iter().find(|survey| !survey.silent.is_empty()) {
+        return Err(EntityError::Refused(format!(
+            "no answer from {}, which may have the most recent replicas. Start such a node, or remove it for good with \
+             'cluster force-remove'",
+            caller.names(&survey.silent)
+        )));
+    }
+
+    surveys.retain(Survey::is_lost);
+    for survey in surveys.iter_mut().filter(|_| local.node.metadata.is_active(DISK_HEALTH)) {
+        survey.ask_for_rows(caller).await?;
+    }
+
+    let recoveries = surveys.iter().filter(|_| !is_dry).map(|survey| survey.recover(caller));
+    join_all(recoveries).await.into_iter().collect::<Result<(), _>>()?;
+    let from = |survey: &Survey| survey.best().map(|(node, _)| caller.names(&[*node]));
+    Ok(surveys.iter().map(|survey| RecoveredGroup { group: survey.group, from: from(survey) }).collect())
+}

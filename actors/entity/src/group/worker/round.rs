@@ -1,0 +1,298 @@
+//! One round of the groups that have anything to do.
+
+use super::{ACTIVE_TICK, Change, Event, Group, GroupWorker, IDLE_TICK};
+use crate::call::protocol::{Frame, ReplyTo, encoded};
+use crate::group::leader::{EntryRows, Leader};
+use crate::mutant::{Mutant, planted};
+use crate::raft::Replica;
+use crate::raft::message::{Body, Entry, Message, Record};
+use crate::store::disk::{GroupId, Table, rows_id};
+use crate::store::rows::COMPARISON;
+use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::module::store::Write;
+use ringwork_core::wire::{WireError, codec};
+use ringwork_net::{Channel, families};
+use ringwork_platform::locks::locked;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// A frame takes no further message beyond this size.
+const FRAME_BYTES: usize = 512 * 1024;
+/// An answer of another node needs a few rounds, which probably take as long there as here.
+const SLACK_ROUNDS: u32 = 4;
+const SLACK_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+struct Outbox(BTreeMap<NodeId, Vec<(GroupId, Message)>>);
+
+impl Outbox {
+    fn add(&mut self, group: GroupId, messages: impl IntoIterator<Item = (NodeId, Message)>) {
+        for (node, message) in messages {
+            self.0.entry(node).or_default().push((group, message));
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Round {
+    pub(super) writes: Vec<Write>,
+    pub(super) needs_sync: bool,
+    /// What follows when the round is stored.
+    pub(super) dropped: Vec<(GroupId, Generation)>,
+    pub(super) replies: Vec<ReplyTo>,
+    send_when_stored: Outbox,
+    send_now: Outbox,
+    groups: BTreeSet<GroupId>,
+    /// The groups that have applied the entry of a comparison last, with its id.
+    comparisons: Vec<(GroupId, u64)>,
+}
+
+fn comparison_in(entry: &EntryRows) -> Option<u64> {
+    let (_, id) = entry.first().filter(|(row, _)| **row == [COMPARISON])?;
+    id.as_ref()?.first_chunk().copied().map(u64::from_be_bytes)
+}
+
+fn bytes_of(message: &Message) -> usize {
+    let Body::Append(append) = &message.body else { return 0 };
+    append.entries.iter().map(|entry| if let Entry::Rows(rows) = entry { rows.len() } else { 0 }).sum()
+}
+
+impl GroupWorker {
+    /// Returns the time within which the next tick is needed.
+    pub(super) fn begin_round(&mut self) -> Result<Duration, WireError> {
+        debug_assert!(self.storing.is_none(), "one round at a time");
+        let local = self.local.clone();
+        let Some((creation, logs)) = local.creation.get() else {
+            self.changes.clear();
+            self.due.clear();
+            self.is_tick_due = false;
+            return Ok(IDLE_TICK);
+        };
+
+        let mut round = Round::default();
+        let is_tick = self.refresh_view(creation.copies) | std::mem::take(&mut self.is_tick_due);
+        for (change, _permit) in std::mem::take(&mut self.changes) {
+            self.change(change, logs, &mut round);
+        }
+        if is_tick {
+            self.due.extend(self.groups.keys());
+        }
+
+        let mut next_tick = IDLE_TICK;
+        let due = std::mem::take(&mut self.due);
+        for &group in &due {
+            next_tick = next_tick.min(self.advance(group, logs, &mut round)?);
+        }
+        if is_tick {
+            self.round_input.slack = self.round_input.slack * 15 / 16;
+            self.ask_for_members();
+            self.publish_summary();
+        }
+
+        self.send(std::mem::take(&mut round.send_now));
+        let writes = std::mem::take(&mut round.writes);
+        let sync = round.needs_sync && !planted(Mutant::SkipSync);
+        self.storing = Some(Round { groups: due, ..round });
+        if writes.is_empty() {
+            self.end_round();
+        } else {
+            let postbox = self.postbox.clone();
+            local.submit(logs, writes, sync, move || postbox.post_control(Event::RoundStored))?;
+        }
+        Ok(next_tick)
+    }
+
+    fn change(&mut self, change: Change, logs: &Table, round: &mut Round) {
+        match change {
+            Change::Messages(node, messages) => {
+                messages.into_iter().for_each(|(group, message)| self.receive(node, group, message, round));
+            }
+            Change::Reconnected(node) => {
+                let replicas = self.groups.values_mut().filter_map(|group| group.replica.as_mut());
+                replicas.for_each(|replica| replica.reconnected(node, self.round_input.now));
+                self.due.extend(self.groups.keys());
+            }
+            Change::StoreLogsAgain(reply) => self.store_logs_again(reply, round),
+            Change::Copy(group, from, reply) => self.serve_copy(group, from, reply),
+            Change::Install(group, copied) => self.install(group, copied, logs, round),
+            Change::Members(group, members) => self.compare_members(group, members, logs, round),
+            Change::Retire { group, id, term, reply } => self.retire(group, id, term, reply, round),
+            Change::Recreate { group, term, rows, reply } => self.recreate(group, term, rows, reply, round),
+        }
+    }
+
+    fn receive(&mut self, node: NodeId, id: GroupId, message: Message, round: &mut Round) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        self.due.insert(id);
+
+        let is_invitation = matches!(message.body, Body::Invite);
+        if is_invitation && !group.intended.contains(&self.local.node.id) {
+            return;
+        }
+        if is_invitation && group.replica.is_none() {
+            let record = Record {
+                id: self.local.random(),
+                disk: self.round_input.disk,
+                needs_copy: true,
+                ..Record::default()
+            };
+            group.replica.insert(Replica::open(record, [], self.local.random())).save();
+        }
+
+        match group.replica.as_mut().filter(|replica| is_invitation || replica.id() == message.to) {
+            Some(replica) => {
+                replica.receive(node, message, self.round_input.of(&group.intended, group.rows.as_ref()))
+            }
+            None if matches!(message.body, Body::Gone) => {}
+            None => round
+                .send_when_stored
+                .add(id, [(node, Message { from: message.to, to: message.from, body: Body::Gone })]),
+        }
+    }
+
+    fn advance(&mut self, id: GroupId, logs: &Table, round: &mut Round) -> Result<Duration, WireError> {
+        let Some(group) = self.groups.get_mut(&id) else { return Ok(IDLE_TICK) };
+        let Some(replica) = &mut group.replica else { return Ok(IDLE_TICK) };
+        let input = self.round_input.of(&group.intended, group.rows.as_ref());
+
+        if let Some(table) = &group.rows {
+            while let Some(entry) = replica.take_committed() {
+                let rows = codec::decode::<EntryRows>(&entry)?;
+                let comparison = comparison_in(&rows);
+                let writes =
+                    rows.into_iter().map(|(row, value)| table.write(row.0, value.map(|value| value.0)));
+                round.writes.extend(writes);
+
+                if let Some(comparison) = comparison {
+                    round.comparisons.push((id, comparison));
+                    break;
+                }
+            }
+        }
+        if std::mem::take(&mut group.is_doubted) {
+            replica.doubt(input.now);
+        }
+        if self.round_input.may_vote {
+            // A leader of an earlier version makes way even if that interrupts something.
+            let version = |node| self.versions.0.get(node);
+            let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version);
+            replica.tick(input, is_current && group.leader.as_ref().is_some_and(Leader::is_busy));
+        }
+
+        let mut next_tick = if replica.is_active() { ACTIVE_TICK } else { IDLE_TICK };
+        // A call that has met the damage gets no answer, so it is repeated at the next leader.
+        let may_serve = replica.may_serve() && !input.has_damaged_rows;
+        if let Some(ended) = group.leader.take_if(|leader| !may_serve || leader.term != replica.term()) {
+            let is_kept = planted(Mutant::KeepRejectedRows) || planted(Mutant::ProposeUnderLaterLeadership);
+            group.earlier_leader = is_kept.then_some(ended);
+        }
+        if let Some(leader) = &mut group.leader {
+            leader.advance(replica, input)?;
+            let due_in =
+                Duration::from_millis(leader.next_due_ms().saturating_sub(self.local.node.clock.wall_ms()));
+            next_tick = next_tick.min(due_in.max(ACTIVE_TICK / 2));
+        }
+        replica.pass_on(group.leader.as_ref().is_none_or(Leader::is_drained), input.now);
+
+        let wants_rows = input.has_damaged_rows && !replica.leads() && replica.leader().is_some();
+        let mut output = replica.end_round(input, &|index| logs.entry_rows(id, index));
+        logs.add_writes(id, &mut output, &mut round.writes)?;
+        round.needs_sync |= output.needs_sync;
+        round.send_now.add(id, output.send_now);
+        round.send_when_stored.add(id, output.send_when_stored);
+
+        if output.wants_copy || wants_rows {
+            self.copy(id);
+        }
+        Ok(next_tick)
+    }
+
+    pub(super) fn end_round(&mut self) {
+        let Some(round) = self.storing.take() else { return };
+        let took = self.local.node.clock.moment().saturating_sub(self.round_input.now);
+        self.round_input.slack = self.round_input.slack.max(took * SLACK_ROUNDS).min(SLACK_MAX);
+        self.send(round.send_when_stored);
+        round.replies.into_iter().for_each(|reply| reply.send(encoded(&())));
+        for (group, generation) in round.dropped {
+            super::moving::drop_rows(&self.local.node, rows_id(group, generation));
+        }
+
+        for (id, comparison) in round.comparisons {
+            let now = self.round_input.now;
+            self.groups.entry(id).or_default().keep_for_comparison(comparison, now);
+            locked(&self.local.compared_at).insert(id, now);
+            self.due.insert(id);
+        }
+
+        for id in round.groups {
+            let Some(Group { replica: Some(replica), leader, .. }) = self.groups.get_mut(&id) else {
+                continue;
+            };
+            let has_committed = replica.stored(round.needs_sync);
+            let has_work = match leader {
+                Some(leader) => leader.stored(replica),
+                None => replica.may_serve() && self.begin_to_lead(id),
+            };
+            if has_committed || has_work {
+                self.due.insert(id);
+            }
+        }
+    }
+
+    /// Returns false if the rows cannot be read. The next tick tries again.
+    fn begin_to_lead(&mut self, group: GroupId) -> bool {
+        let Some(Group { replica: Some(replica), rows: Some(rows), leader, earlier_leader, .. }) =
+            self.groups.get_mut(&group)
+        else {
+            return false;
+        };
+        if rows.is_damaged() || replica.record().needs_copy {
+            return false;
+        }
+        let term = replica.term();
+        let postbox = self.postbox.clone();
+        let notify =
+            Arc::new(move |completion| postbox.post_control(Event::Completion { group, term, completion }));
+
+        match Leader::new(self.local.clone(), self.shared.clone(), group, term, rows.clone(), notify) {
+            Ok(mut new) => {
+                earlier_leader.take().into_iter().for_each(|earlier| new.inherit(earlier));
+                self.local.counters.leaderships.fetch_add(1, Relaxed);
+                *leader = Some(new);
+            }
+            Err(error) => tracing::error!(group, %error, "cannot lead a group of entities"),
+        }
+        leader.is_some()
+    }
+
+    /// What cannot be sent is lost, as on any network. Replicas send again what they need.
+    fn send(&self, outbox: Outbox) {
+        for (node, messages) in outbox.0 {
+            let (Some(network), Some((creation, _))) = (self.local.node.network(), self.local.creation.get())
+            else {
+                return;
+            };
+            let progress =
+                Some(locked(&self.local.detector)).filter(|detector| detector.trusts(node)).map(|it| it.own);
+            let Some(progress) = progress else { continue };
+            self.local.counters.messages.fetch_add(messages.len() as u64, Relaxed);
+
+            let mut messages = messages.into_iter();
+            while messages.len() > 0 {
+                let mut frame =
+                    Frame { creation: creation.id, progress, messages: Vec::with_capacity(messages.len()) };
+                let mut bytes = 0;
+                while bytes < FRAME_BYTES
+                    && let Some(next) = messages.next()
+                {
+                    bytes += bytes_of(&next.1);
+                    frame.messages.push(next);
+                }
+                let encode = |out: &mut Vec<u8>| codec::encode_into(&frame, out);
+                let _ = network.send(node, Channel::Request, families::GROUPS, families::VERSION, encode);
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The routes for operators.
+
+use crate::call::method::{DELETE, SET};
+use crate::call::state::STATE_BYTES_MAX;
+use crate::error::EntityError;
+use crate::group::consensus::Consensus;
+use crate::group::node_state::NodeState;
+use crate::group::operate::backup;
+use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX};
+use crate::group::operate::status::{self, EntityGroup, RecoveredGroup};
+use crate::store::rows::{Address, KEY_BYTES_MAX};
+use actix_web::HttpRequest;
+use actix_web::web::{self, Data, Json, Payload};
+use ringwork_core::module::vnode::is_service_name;
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::input::{self, Query};
+use ringwork_http::front::openapi::{Api, number, text};
+use ringwork_http::front::problem::quoted;
+use ringwork_http::front::{AppState, Problem, changes, only_get, only_post};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+pub(crate) const STATUS: &str = "/admin/entities";
+pub(crate) const RECOVER: &str = "/admin/entities/recover";
+/// These show users' data, so they need the permission for backups.
+pub(crate) const KEYS: &str = "/admin/backup/entities/keys";
+pub(crate) const KEY: &str = "/admin/backup/entities/key";
+/// These change users' data, so they need the permission for restores.
+pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
+pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
+const SNAPSHOT: &str = "/admin/backup/entities";
+const RESTORE: &str = "/admin/restore/entities";
+
+/// JSON can be larger than what is stored.
+pub(crate) const STATE_JSON_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
+
+/// The entities of a program, and the groups that they share.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct EntityStatus {
+    pub(crate) entities: Vec<String>,
+    pub(crate) groups: Vec<EntityGroup>,
+    /// Why there are no groups yet.
+    pub(crate) waits_for: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RecoverOrder {
+    dry_run: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SetOrder {
+    state: Value,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(tag = "step", content = "backup", rename_all = "lowercase", deny_unknown_fields)]
+enum RestoreOrder {
+    Begin(String),
+    Finish(String),
+}
+
+pub(crate) fn consensus(state: &AppState) -> Result<Arc<Consensus>, Problem> {
+    Consensus::of(&state.core).ok_or_else(|| Problem::refused(&Refusal::Stopping))
+}
+
+pub(crate) fn routes(config: &mut web::ServiceConfig) {
+    config
+        .service(only_get(STATUS, web::get().to(show_status)))
+        .service(only_get(KEYS, web::get().to(list_keys)))
+        .service(only_get(KEY, web::get().to(show_key)))
+        .service(only_post(SET_KEY, web::post().to(set_key)))
+        .service(only_post(DELETE_KEY, web::post().to(delete_key)))
+        .service(only_post(RECOVER, web::post().to(recover)))
+        .service(only_post(SNAPSHOT, web::post().to(snapshot)))
+        .service(only_post(RESTORE, web::post().to(restore)));
+}
+
+pub(crate) fn describe(api: &mut Api) {
+    let key = || text(1, KEY_BYTES_MAX);
+    api.route(&format!("GET {STATUS}"), "The groups of entities").answers::<EntityStatus>(200);
+    api.route(&format!("GET {KEYS}"), "The keys of an entity")
+        .needs("entity", text(1, 32), "Its name")
+        .query("prefix", key(), "How the keys begin")
+        .query("after", key(), "The last key of the page before")
+        .query("limit", number(1, KEYS_MAX as u64), "The most keys of a page")
+        .answers::<EntityKeys>(200);
+    api.route(&format!("GET {KEY}"), "One key of an entity")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", key(), "The key")
+        .answers::<EntityKey>(200);
+    api.route(&format!("POST {SET_KEY}"), "Replaces the state of a key")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", key(), "The key")
+        .takes::<SetOrder>()
+        .answers::<Value>(200);
+    api.route(&format!("POST {DELETE_KEY}"), "Deletes the state and the timers of a key")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", key(), "The key")
+        .answers::<Value>(200);
+    api.route(&format!("POST {RECOVER}"), "Restarts the groups that are lost")
+        .takes::<RecoverOrder>()
+        .answers::<Vec<RecoveredGroup>>(200);
+    api.route(&format!("POST {SNAPSHOT}"), "Takes the snapshot for a backup").answers::<Value>(200);
+    api.route(&format!("POST {RESTORE}"), "Begins or finishes a restore")
+        .takes::<RestoreOrder>()
+        .answers::<Value>(200);
+}
+
+async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityStatus>, Problem> {
+    Query::parse_only(&request, &[])?;
+    let consensus = consensus(&state)?;
+    let local = &consensus.local;
+
+    let waits_for = local.creation.get().is_none().then(|| {
+        let usual =
+            "this node has no groups yet; it gets them at the first call, or as a member of a cluster";
+        consensus.obstacle(local.node.ring.load().state()).unwrap_or_else(|| usual.to_owned())
+    });
+    let groups = if waits_for.is_none() { status::groups(local).await } else { Vec::new() };
+    Ok(Json(EntityStatus {
+        entities: local.entities.values().map(|kind| kind.present_name.to_owned()).collect(),
+        groups,
+        waits_for,
+    }))
+}
+
+/// The name under which an entity is stored. The program need not have it if it has keys.
+async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a str, Problem> {
+    let name = query.get("entity").unwrap_or_default();
+    let NodeState { entities, caller, .. } = &*consensus.local;
+    if let Some(kind) = entities.values().find(|kind| [kind.name, kind.present_name].contains(&name)) {
+        return Ok(kind.name);
+    }
+
+    let may_have_keys = is_service_name(name) && !consensus.is_unused();
+    if may_have_keys && !keys::list(caller, name, "", None, 1).await.map_err(of_a_read)?.keys.is_empty() {
+        return Ok(name);
+    }
+    let known = Vec::from_iter(entities.values().map(|kind| kind.present_name)).join(", ");
+    let why = format!("no entity is named {:?}; there are: {known}", quoted(name));
+    Err(Problem::not_found("unknown-service", why))
+}
+
+async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Address, Problem> {
+    let query = Query::parse_only(request, &["entity", "key"])?;
+    Ok(Address::new(entity_in(&query, consensus).await?, query.get("key").unwrap_or_default().as_bytes())?)
+}
+
+fn of_a_read(error: EntityError) -> Problem {
+    Problem::from(error).of_a_read()
+}
+
+async fn list_keys(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityKeys>, Problem> {
+    let query = Query::parse_only(&request, &["entity", "prefix", "after", "limit"])?;
+    let consensus = consensus(&state)?;
+    let entity = entity_in(&query, &consensus).await?;
+    let most = query.number("limit", 1, KEYS_MAX as u64)?.map_or(KEYS_MAX, |limit| limit as usize);
+    let (prefix, after) = (query.get("prefix").unwrap_or_default(), query.get("after"));
+    EntityError::limit("bytes in a key", prefix.len().max(after.map_or(0, str::len)), KEY_BYTES_MAX)?;
+
+    if consensus.is_unused() {
+        return Ok(Json(EntityKeys::default()));
+    }
+    keys::list(&consensus.local.caller, entity, prefix, after, most).await.map(Json).map_err(of_a_read)
+}
+
+async fn show_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityKey>, Problem> {
+    let consensus = consensus(&state)?;
+    let address = address_in(&request, &consensus).await?;
+
+    if consensus.is_unused() {
+        return Ok(Json(EntityKey::unused(consensus.local.caller.group_of(&address))));
+    }
+    keys::show(&consensus.local.caller, &address).await.map(Json).map_err(of_a_read)
+}
+
+async fn set_key(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    input::same_origin(&request)?;
+    let consensus = consensus(&state)?;
+    let address = address_in(&request, &consensus).await?;
+    let body = input::body(&request, payload, STATE_JSON_BYTES_MAX, state.request_timeout).await?;
+    let order: SetOrder = input::json(&request, &body, r#"{"state": {"cents": 500}}"#)?;
+
+    keys::repair(&consensus.local.caller, address, SET, order.state.to_string().into_bytes().into()).await?;
+    Ok(Json(json!({})))
+}
+
+async fn delete_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<Value>, Problem> {
+    input::same_origin(&request)?;
+    let consensus = consensus(&state)?;
+    let address = address_in(&request, &consensus).await?;
+
+    keys::repair(&consensus.local.caller, address, DELETE, Default::default()).await?;
+    Ok(Json(json!({})))
+}
+
+async fn recover(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Vec<RecoveredGroup>>, Problem> {
+    let RecoverOrder { dry_run } = changes::needed(&state, &request, payload, r#"{"dry_run": true}"#).await?;
+    let consensus = consensus(&state)?;
+    if consensus.is_unused() {
+        return Ok(Json(Vec::new()));
+    }
+
+    status::recover(&consensus.local, dry_run).await.map(Json).map_err(|error| match error {
+        EntityError::Unknown => {
+            Problem::unknown("a node has not answered, or a group has changed; run it again")
+        }
+        error => error.into(),
+    })
+}
+
+async fn snapshot(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    changes::nothing(&state, &request, payload).await?;
+    let consensus = consensus(&state)?;
+    let id = if consensus.is_unused() {
+        backup::EMPTY.to_owned()
+    } else {
+        backup::snapshot(&consensus.local).await?
+    };
+    Ok(Json(json!({ "snapshot": id })))
+}
+
+async fn restore(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    let order = changes::needed(&state, &request, payload, r#"{"step": "begin", "backup": "ID"}"#).await?;
+    let caller = consensus(&state)?.local.caller.clone();
+    let done = match order {
+        RestoreOrder::Begin(id) => backup::begin(&caller, &id).await,
+        RestoreOrder::Finish(id) => backup::finish(&caller, &id).await,
+    };
+
+    let why = "the cluster has entities, and these cannot be merged with a backup. Restore it into a new cluster, or \
+        name the other modules with --only";
+    match done {
+        Err(EntityError::Conflict) => Err(Problem::conflict("has-entities", why)),
+        done => Ok(done.map(|()| Json(json!({})))?),
+    }
+}

@@ -1,0 +1,233 @@
+//! The command `entities`.
+
+use crate::group::operate::keys::{EntityKeys, KEYS_MAX};
+use crate::group::operate::status::RecoveredGroup;
+use crate::service::admin::{self, EntityStatus};
+use ringwork_server::command::client::{
+    CliError, NodeArguments, json_line, printable, query_string, write_line,
+};
+use ringwork_server::command::source;
+use ringwork_server::command::table::{Align, Table};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::io::{IsTerminal, Write, stderr, stdin};
+
+const RECOVER_HELP: &str = "\
+A group is lost if a majority of its replicas cannot come back: their disks were emptied, or their
+nodes were removed by force. It restarts from its most recent replica. Calls that this replica lacks
+are lost, although they were acknowledged. Nodes that were removed must stay off.";
+
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Shows the leader, the voters and the state of each group
+    Status(NodeArguments),
+    /// Lists the keys of an entity
+    Keys(KeysArguments),
+    /// Shows the state and the timers of a key
+    Show {
+        /// The name of the entity.
+        entity: String,
+        /// The key.
+        key: String,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Replaces the state of a key, also one that the program cannot read
+    Set {
+        #[command(flatten)]
+        repair: RepairArguments,
+        /// The new state as JSON, or @FILE, or @- for standard input.
+        state: String,
+    },
+    /// Deletes the state and the timers of a key, also of an entity that the program does not have
+    Delete(RepairArguments),
+    /// Restarts the groups that have lost their majority for good
+    #[command(after_help = RECOVER_HELP)]
+    Recover {
+        /// Do it. Without this flag the groups are only listed.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+}
+
+#[derive(clap::Args)]
+struct KeysArguments {
+    /// The name of the entity.
+    entity: String,
+    /// Only keys that begin with this text.
+    #[arg(long)]
+    prefix: Option<String>,
+    /// At most so many keys.
+    #[arg(long)]
+    limit: Option<usize>,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+#[derive(clap::Args)]
+struct RepairArguments {
+    /// The name of the entity.
+    entity: String,
+    /// The key.
+    key: String,
+    /// Do not ask.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+fn understood<T: DeserializeOwned>(answer: Value) -> Result<T, CliError> {
+    serde_json::from_value(answer)
+        .map_err(|error| CliError::Failed(format!("the answer cannot be read: {error}")))
+}
+
+pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
+    let output = &mut std::io::stdout();
+    match arguments.command {
+        Command::Status(node) => status(node, output).await,
+        Command::Keys(arguments) => keys(arguments, output).await,
+        Command::Set { repair: arguments, state } => {
+            repair(arguments, Some(given_state(&state)?), output).await
+        }
+        Command::Delete(arguments) => repair(arguments, None, output).await,
+        Command::Recover { yes, node } => recover(yes, node, output).await,
+        Command::Show { entity, key, node } => {
+            let path = admin::KEY.to_owned() + &query_string(&[("entity", entity), ("key", key)]);
+            let shown = node.client()?.for_large_items().get(&path).await?;
+            if node.json {
+                return write_line(output, &json_line(&shown));
+            }
+            let mut fields = shown.as_object().into_iter().flatten();
+            fields
+                .try_for_each(|(name, value)| write_line(output, &format!("{name:<13} {}", json_line(value))))
+        }
+    }
+}
+
+async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let answer = node.client()?.get(admin::STATUS).await?;
+    if node.json {
+        return write_line(output, &json_line(&answer));
+    }
+    let status: EntityStatus = understood(answer)?;
+    write_line(output, &format!("entities: {}", status.entities.join(", ")))?;
+    if let Some(why) = status.waits_for {
+        return write_line(output, &printable(&why));
+    }
+
+    let headings = ["group", "state", "leader", "voters", "missing", "lag"];
+    let mut table = Table::new(&headings.map(|heading| (heading, Align::Left)));
+    let count = status.groups.len();
+    let healthy = status.groups.iter().filter(|group| group.state == "ok").count();
+    for group in status.groups {
+        let leader = group.leader.unwrap_or_else(|| "-".to_owned());
+        let [voters, missing] = [group.voters, group.missing].map(|names| names.join(" "));
+        table.row([group.group.to_string(), group.state, leader, voters, missing, group.lag.to_string()]);
+    }
+    table.write(output)?;
+    write_line(output, &format!("{healthy} of {count} groups are ok"))
+}
+
+async fn keys(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let client = arguments.node.client()?;
+    let mut left = arguments.limit.unwrap_or(usize::MAX);
+    let mut after = None;
+
+    while left > 0 {
+        let mut query = vec![("entity", arguments.entity.clone()), ("limit", left.min(KEYS_MAX).to_string())];
+        query.extend(arguments.prefix.clone().map(|prefix| ("prefix", prefix)));
+        query.extend(after.map(|after| ("after", after)));
+        let page: EntityKeys =
+            understood(client.get(&(admin::KEYS.to_owned() + &query_string(&query))).await?)?;
+
+        for key in &page.keys {
+            let line =
+                if arguments.node.json { json_line(&json!({ "key": key })).into() } else { printable(key) };
+            write_line(output, &line)?;
+        }
+        left = if page.next.is_some() { left.saturating_sub(page.keys.len()) } else { 0 };
+        after = page.next;
+    }
+    Ok(())
+}
+
+fn given_state(argument: &str) -> Result<Value, CliError> {
+    let json = match argument.strip_prefix('@') {
+        Some(file) => source::read_text(file.as_ref(), admin::STATE_JSON_BYTES_MAX as u64)?,
+        None => argument.to_owned(),
+    };
+    serde_json::from_str(&json).map_err(|error| CliError::Usage(format!("the state is no JSON: {error}")))
+}
+
+/// Sets the state of a key, or deletes it.
+async fn repair(
+    arguments: RepairArguments,
+    state: Option<Value>,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let RepairArguments { entity, key, yes, node } = arguments;
+    let (route, verb, done) = match state {
+        Some(_) => (admin::SET_KEY, "Replace", "replaced"),
+        None => (admin::DELETE_KEY, "Delete", "deleted"),
+    };
+    let named = format!("{} {key:?}", printable(&entity));
+    let query = query_string(&[("entity", entity), ("key", key)]);
+    let client = node.client()?.for_large_items();
+
+    // The output is the only copy of the old state.
+    let before = client.get(&(admin::KEY.to_owned() + &query)).await?["state"].take();
+    let shown = match &before {
+        Value::Null => format!("{named} has no state"),
+        state => format!("{named} has the state {}", json_line(state)),
+    };
+    if !yes {
+        confirm(&shown, &format!("{verb} it?"))?;
+    } else if !node.json {
+        write_line(output, &shown)?;
+    }
+
+    client.post(&(route.to_owned() + &query), state.map(|state| json!({ "state": state })).as_ref()).await?;
+    write_line(output, &if node.json { json_line(&json!({ "before": before })) } else { done.to_owned() })
+}
+
+fn confirm(facts: &str, question: &str) -> Result<(), CliError> {
+    if !stdin().is_terminal() {
+        return Err(CliError::Usage(format!("{facts}\nnothing was changed; add --yes to do it")));
+    }
+
+    let mut answer = String::new();
+    write!(stderr(), "{facts}\n{question} [y/N] ").map_err(CliError::writing)?;
+    match stdin().read_line(&mut answer).map(|_| answer.trim().to_lowercase()).as_deref() {
+        Ok("y" | "yes") => Ok(()),
+        _ => Err(CliError::Failed("nothing was changed".to_owned())),
+    }
+}
+
+async fn recover(yes: bool, node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let answer = node.client()?.post(admin::RECOVER, Some(&json!({ "dry_run": !yes }))).await?;
+    if node.json {
+        return write_line(output, &json_line(&json!({ "dry_run": !yes, "groups": answer })));
+    }
+
+    let groups: Vec<RecoveredGroup> = understood(answer)?;
+    for RecoveredGroup { group, from } in &groups {
+        let source =
+            from.as_ref().map_or("empty: no replica is left".to_owned(), |node| format!("from {node}"));
+        write_line(output, &format!("group {group} restarts {}", printable(&source)))?;
+    }
+    let result = match () {
+        () if groups.is_empty() => "no group is lost",
+        () if yes => "done; their last calls may be lost",
+        () => "nothing was changed; add --yes to do it. Their last calls may be lost",
+    };
+    write_line(output, result)
+}

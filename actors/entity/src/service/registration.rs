@@ -1,0 +1,93 @@
+//! How a program adds entities to its node.
+
+use crate::call::client::Entities;
+use crate::call::entity::Entity;
+use crate::call::method::{Kind, Method};
+use crate::group::consensus::{Consensus, Registry};
+use crate::service::admin;
+use crate::service::commands;
+use crate::service::routes::{self, Registered};
+use actix_web::web::ServiceConfig;
+use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
+use ringwork_server::modules::{Module, Modules};
+use serde::de::DeserializeOwned;
+use std::any::Any;
+use std::rc::Rc;
+
+/// Adds entities to [`Modules`], or to a node without HTTP.
+pub trait HostEntities: Sized {
+    /// Hosts an entity, with the routes that it has asked for.
+    fn entity<E: Registered>(self) -> Self;
+
+    /// Gives methods a value such as an HTTP client. `make` is called once on each worker thread.
+    fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self;
+}
+
+impl HostEntities for NodeBuilder {
+    fn entity<E: Registered>(self) -> Self {
+        let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
+        let kind = Kind { name, present_name, version, methods: E::METHODS, set: Method::set::<E>() };
+        self.with_entities(|registry: &mut Registry| registry.entities.push(kind))
+    }
+
+    fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
+        self.with_entities(|registry: &mut Registry| registry.shared.push(Box::new(move || Rc::new(make()))))
+    }
+}
+
+impl HostEntities for Modules {
+    fn entity<E: Registered>(self) -> Self {
+        let module = Module::hosting(NodeBuilder::entity::<E>).routes(routes::configure::<E>);
+        let modules = self.built_in(|_| module.permissions(routes::permission::<E>));
+        if modules.has_command("entities") {
+            return modules;
+        }
+        modules.routes(admin::routes).named_command(
+            "entities",
+            "Shows entities and their groups, and repairs keys",
+            commands::run,
+        )
+    }
+
+    fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
+        self.add(Module::hosting(|builder| builder.shared(make)))
+    }
+}
+
+/// More steps for [`Modules`] with entities.
+pub trait ServeEntities {
+    /// Reads the section `[module.NAME]` of the node's settings, and shares it with methods.
+    fn shared_settings<T: DeserializeOwned + Clone + Send + Sync + 'static>(self, name: &'static str)
+    -> Self;
+
+    /// Adds routes of your own. Their handlers can take [`Entities`].
+    fn routes(self, routes: impl Fn(&mut ServiceConfig) + Send + Sync + 'static) -> Self;
+}
+
+impl ServeEntities for Modules {
+    fn shared_settings<T: DeserializeOwned + Clone + Send + Sync + 'static>(
+        self,
+        name: &'static str,
+    ) -> Self {
+        self.configured(name, |settings: T| {
+            Module::hosting(|builder| builder.shared(move || settings.clone()))
+        })
+    }
+
+    fn routes(self, routes: impl Fn(&mut ServiceConfig) + Send + Sync + 'static) -> Self {
+        self.add(Module::without_vnodes().routes(routes))
+    }
+}
+
+impl<E: Entity> Entities<E> {
+    /// The entities of a running node; `None` if it does not host them.
+    pub fn of(node: &Node) -> Option<Self> {
+        Self::of_core(node.core())
+    }
+
+    #[doc(hidden)]
+    pub fn of_core(node: &NodeCore) -> Option<Self> {
+        let local = &Consensus::of(node)?.local;
+        local.entities.contains_key(E::NAME).then(|| Self::new(local.caller.clone()))
+    }
+}

@@ -1,0 +1,317 @@
+//! The HTTP routes of methods: `POST /NAME/{key}/METHOD` with a JSON object, or `GET` with a query for `&self`.
+
+mod query;
+
+use crate::call::client::{Entities, Key, WITHIN_MAX};
+use crate::call::entity::{Entity, Target};
+use crate::call::method::{Handle, Method};
+use crate::service::admin;
+use crate::store::rows::KEY_BYTES_MAX;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CACHE_CONTROL, ContentType};
+use actix_web::web::{self, Bytes, Data, Payload};
+use actix_web::{FromRequest, HttpRequest, HttpResponse};
+use query::Form;
+use ringwork_http::front::input::{self, Query};
+use ringwork_http::front::openapi::{Api, number, text};
+use ringwork_http::front::problem::quoted;
+use ringwork_http::front::{AppState, Problem, only_get, only_post};
+use ringwork_server::modules::{LoggedIn, Needed, Route};
+use schemars::SchemaGenerator;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::{Ready, ready};
+use std::time::Duration;
+
+const TIMEOUT: &str = "timeout";
+const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
+
+/// An entity with all that a node needs to host it.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is no entity: put `#[ringwork::entity(\"name\")]` on its `impl`"
+)]
+pub trait Registered: Entity {
+    /// Its calls.
+    const METHODS: &'static [Method];
+    /// Those that have routes.
+    const ROUTES: &'static [MethodRoute];
+    /// Whether its events have a route.
+    const HAS_EVENTS_ROUTE: bool;
+}
+
+/// A method with a route.
+pub trait Routed: Handle {
+    /// Such as `accounts.write`.
+    const PERMISSION: &'static str;
+    /// The name that the method has now.
+    #[doc(hidden)]
+    const PRESENT_NAME: &'static str = Self::NAME;
+    /// The method's documentation.
+    const SUMMARY: &'static str;
+    /// The names of its arguments, and of those that must be given.
+    const ARGUMENTS: &'static [&'static str];
+    /// See [`Self::ARGUMENTS`].
+    const REQUIRED: &'static [&'static str];
+
+    /// The reply as JSON, without `Ok` or `Err` around it.
+    fn json(reply: &Self::Reply) -> serde_json::Result<Vec<u8>>;
+
+    /// The schemas of the arguments, and those of the reply and of its error.
+    fn schemas(generator: &mut SchemaGenerator) -> (Vec<Value>, [Value; 2]);
+}
+
+/// A route without its types.
+pub struct MethodRoute {
+    name: &'static str,
+    /// The same, unless the method was renamed.
+    former_name: &'static str,
+    writes: bool,
+    permission: &'static str,
+    summary: &'static str,
+    arguments: &'static [&'static str],
+    required: &'static [&'static str],
+    schemas: fn(&mut SchemaGenerator) -> (Vec<Value>, [Value; 2]),
+    handler: fn(actix_web::Route) -> actix_web::Route,
+}
+
+impl MethodRoute {
+    /// The route of a message.
+    pub const fn of<M: Routed>() -> Self {
+        Self {
+            name: M::PRESENT_NAME,
+            former_name: M::NAME,
+            writes: M::WRITES,
+            permission: M::PERMISSION,
+            summary: M::SUMMARY,
+            arguments: M::ARGUMENTS,
+            required: M::REQUIRED,
+            schemas: M::schemas,
+            handler: |route| route.to(call::<M>),
+        }
+    }
+}
+
+impl<E: Entity> FromRequest for Entities<E> {
+    type Error = Problem;
+    type Future = Ready<Result<Self, Problem>>;
+
+    fn from_request(request: &HttpRequest, _: &mut actix_web::dev::Payload) -> Self::Future {
+        let entities = request.app_data::<Data<AppState>>().and_then(|state| Self::of_core(&state.core));
+        ready(entities.ok_or_else(|| {
+            Problem::not_found("no-such-module", format!("this node has no entity {}", E::NAME))
+        }))
+    }
+}
+
+fn path(entity: &str, last: &str) -> String {
+    format!("/{entity}/{{key}}/{last}")
+}
+
+/// The routes of former names stay, for the clients that still use them.
+pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
+    for entity in BTreeSet::from([E::PRESENT_NAME, E::NAME]) {
+        for route in E::ROUTES {
+            for path in BTreeSet::from([route.name, route.former_name].map(|name| path(entity, name))) {
+                config.service(if route.writes {
+                    only_post(&path, (route.handler)(web::post()))
+                } else {
+                    only_get(&path, (route.handler)(web::get()))
+                });
+            }
+        }
+        if E::HAS_EVENTS_ROUTE {
+            let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
+                crate::service::push::follow(key_in(&request, &entities)?, state, request, payload).await
+            };
+            let route = only_get(&path(entity, "events"), web::get().to(follow));
+            config.service(route.name(ringwork_http::front::event_stream::ROUTE_NAME));
+        }
+    }
+}
+
+/// Grants keep the name under which the entity is stored.
+pub(crate) fn permission<E: Registered>(route: &Route) -> Option<Needed> {
+    let [entity, key, rest @ ..] = route.parts else { return None };
+    let routes = if [E::NAME, E::PRESENT_NAME].contains(entity) { E::ROUTES } else { return None };
+    if let Some(found) = routes.iter().find(|known| rest == [known.name] || rest == [known.former_name]) {
+        return Some(Needed::new(found.permission, &[key]));
+    }
+
+    let verb = if route.method.is_safe() { "read" } else { "write" };
+    (*entity != E::NAME)
+        .then(|| Needed { permission: format!("{}.{verb}", E::NAME).into(), on: vec![(*key).to_owned()] })
+}
+
+fn key_in<E: Entity>(request: &HttpRequest, entities: &Entities<E>) -> Result<Key, Problem> {
+    Ok(entities.key(&input::path_segment(request, 1, "key")?))
+}
+
+async fn body(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Bytes, Problem> {
+    // A form on another site can send a request without a body.
+    input::same_origin(request)?;
+    input::body(request, payload, state.body_bytes_max, state.request_timeout).await.map_err(|problem| {
+        match problem.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => {
+                Problem::too_large(format!("{}: see the setting http.body_bytes_max", problem.detail()))
+            }
+            _ => problem,
+        }
+    })
+}
+
+/// The query, and the deadline. An argument that is named `timeout` takes precedence.
+fn query(
+    state: &AppState,
+    request: &HttpRequest,
+    names: &[&'static str],
+) -> Result<(Query, Duration), Problem> {
+    let query = Query::parse_with_lists(request, &[TIMEOUT], names)?;
+    let ms = if names.contains(&TIMEOUT) { None } else { query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)? };
+    Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
+}
+
+fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<M, Problem> {
+    let example =
+        || format!("{{{}}}", Vec::from_iter(names.iter().map(|name| format!("\"{name}\": …"))).join(", "));
+    if body.is_empty()
+        && let Ok(message) = serde_json::from_str("{}")
+    {
+        return Ok(message);
+    }
+    let message = input::json(request, body, "").or_else(|_| input::json(request, body, &example()))?;
+
+    // Between nodes an unknown argument is one of a later version. Here it is a mistake.
+    let given: BTreeMap<String, IgnoredAny> = input::json(request, body, "")?;
+    match given.keys().find(|name| !names.contains(&name.as_str())) {
+        Some(name) => Err(Problem::bad_request(
+            "bad-body",
+            format!("there is no argument {:?}; send {}", quoted(name), example()),
+        )),
+        None => Ok(message),
+    }
+}
+
+fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<M, Problem> {
+    let plain = || web::Query::from_query(request.query_string()).map(web::Query::into_inner);
+    let described = || {
+        let mut generator = SchemaGenerator::default();
+        let (schemas, _) = M::schemas(&mut generator);
+        let describe = |(name, schema)| (name, Form::of(&schema, &generator), M::REQUIRED.contains(&name));
+        query::arguments(query, &Vec::from_iter(M::ARGUMENTS.iter().copied().zip(schemas).map(describe)))
+    };
+
+    // The first way is faster, but gives JSON as a text to an argument that takes any value.
+    if query.has_value(|text| text.starts_with(['{', '['])) {
+        described().or_else(|problem| plain().map_err(|_| problem))
+    } else {
+        plain().or_else(|_| described())
+    }
+}
+
+fn response(
+    json: serde_json::Result<Vec<u8>>,
+    writes: bool,
+    is_error: bool,
+) -> Result<HttpResponse, Problem> {
+    let json = json.map_err(|error| match writes && !is_error {
+        // A status of 500 would promise that nothing has changed.
+        true => Problem::unknown(format!("the call has taken effect, but its reply is no JSON: {error}")),
+        false => Problem::failed(format!("the reply cannot be written as JSON: {error}")),
+    })?;
+    if !is_error {
+        return Ok(HttpResponse::Ok()
+            .insert_header(ContentType::json())
+            .insert_header((CACHE_CONTROL, "no-store"))
+            .body(json));
+    }
+
+    let error: Value = serde_json::from_slice(&json).unwrap_or_default();
+    let detail = error.as_str().unwrap_or("the method has returned an error").to_owned();
+    Err(Problem::conflict("declined", detail).with("error", error))
+}
+
+async fn call<M: Routed>(
+    entities: Entities<M::Entity>,
+    state: Data<AppState>,
+    user: LoggedIn,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<HttpResponse, Problem> {
+    let (query, within) = query(&state, &request, if M::WRITES { &[] } else { M::ARGUMENTS })?;
+    let body = if M::WRITES { body(&state, &request, payload).await? } else { Bytes::new() };
+    let message: M =
+        if M::WRITES { from_body(&request, &body, M::ARGUMENTS) } else { from_query(&request, &query) }?;
+
+    let mut call = key_in(&request, &entities)?.take(message).by(user.name()).within(within);
+    if let Some(idempotency_key) = input::idempotency_key(&request)? {
+        let written = serde_json::from_slice(input::without_bom(&body)).unwrap_or_else(|_| json!({}));
+        call = call.once_as_written(idempotency_key, written);
+    }
+    let reply = call
+        .reply()
+        .await
+        .map_err(Problem::from)
+        .map_err(|problem| if M::WRITES { problem } else { problem.of_a_read() })?
+        .map_err(|why| Problem::unknown(format!("the call has run, but {why}")))?;
+    response(M::json(&reply), M::WRITES, M::is_error(&reply))
+}
+
+/// Adds the routes of an entity to `/openapi.json`.
+pub fn describe<E: Registered>(api: &mut Api) {
+    admin::describe(api);
+    E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
+    if E::HAS_EVENTS_ROUTE {
+        api.route(
+            &format!("GET {}", path(E::PRESENT_NAME, "events")),
+            "Follows the events of a key, also as a WebSocket",
+        )
+        .query("after", number(0, u64::MAX), "The id of the last event that the client has")
+        .header("Last-Event-ID", number(0, u64::MAX), "The same, and it takes precedence")
+        .answers_with_events();
+    }
+}
+
+impl MethodRoute {
+    fn describe(&self, entity: &str, api: &mut Api) {
+        let verb = if self.writes { "POST" } else { "GET" };
+        let mut operation = api.route(&format!("{verb} {}", path(entity, self.name)), self.summary);
+        if self.writes {
+            operation = operation.header(
+                "Idempotency-Key",
+                text(1, 128),
+                "A repeat gets the first reply for 24 hours",
+            );
+        }
+
+        if self.writes || !self.arguments.contains(&TIMEOUT) {
+            operation = operation.query(TIMEOUT, number(1, TIMEOUT_MS_MAX), "In milliseconds");
+        }
+
+        operation.answers_with(200, None).edit(|operation, generator| {
+            let (arguments, [reply, error]) = (self.schemas)(generator);
+            let arguments = self.arguments.iter().zip(arguments);
+            operation["parameters"][0]["schema"] = text(1, KEY_BYTES_MAX);
+            operation["responses"]["200"]["content"] = json!({ "application/json": { "schema": reply } });
+            operation["responses"]["409"] = json!({
+                "description": "Nothing has changed. With the code `declined`, the method has returned `error`.",
+                "content": { "application/problem+json": { "schema": { "properties": { "error": error } } } },
+            });
+
+            if self.writes {
+                let properties = BTreeMap::from_iter(arguments);
+                let schema = json!({
+                    "type": "object", "properties": properties, "required": self.required,
+                    "additionalProperties": false,
+                });
+                let content = json!({ "application/json": { "schema": schema } });
+                operation["requestBody"] = json!({ "required": !self.required.is_empty(), "content": content });
+            } else if let Some(parameters) = operation["parameters"].as_array_mut() {
+                parameters.extend(arguments.map(|(name, schema)| {
+                    let schema = Form::of(&schema, generator).described(schema);
+                    json!({ "name": name, "in": "query", "required": self.required.contains(name), "schema": schema })
+                }));
+            }
+        });
+    }
+}

@@ -1,0 +1,119 @@
+//! The arguments of a read in a query, and their description. A list of plain values repeats its parameter, as
+//! generated clients do. Anything else that is nested is one parameter with JSON. A text always stays a text.
+
+use ringwork_http::front::Problem;
+use ringwork_http::front::input::Query;
+use ringwork_http::front::problem::quoted;
+use schemars::SchemaGenerator;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use serde_path_to_error::Segment;
+use std::collections::{BTreeMap, VecDeque};
+
+/// A type can refer to itself.
+const REFERENCES_MAX: usize = 16;
+
+/// How an argument is written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Form {
+    Plain,
+    List,
+    Json,
+    /// Its type has no schema.
+    Open,
+}
+
+impl Form {
+    pub(super) fn of(schema: &Value, generator: &SchemaGenerator) -> Self {
+        Self::within(schema, generator, REFERENCES_MAX)
+    }
+
+    fn within(schema: &Value, generator: &SchemaGenerator, depth: usize) -> Self {
+        let Some(depth) = depth.checked_sub(1) else { return Self::Json };
+        let of = |schema| Self::within(schema, generator, depth);
+        if let Some(reference) = schema["$ref"].as_str() {
+            let name = reference.rsplit('/').next().unwrap_or_default();
+            return generator.definitions().get(name).map_or(Self::Json, of);
+        }
+        if let Some(choices) = schema["anyOf"].as_array().or(schema["oneOf"].as_array()) {
+            return choices.iter().map(of).max().unwrap_or(Self::Plain);
+        }
+
+        let types = &schema["type"];
+        let is =
+            |name: &str| *types == name || types.as_array().is_some_and(|all| all.contains(&json!(name)));
+        match () {
+            () if is("array") && of(&schema["items"]) == Self::Plain => Self::List,
+            () if is("array") || is("object") => Self::Json,
+            () if types.is_null() && schema["enum"].is_null() && schema["const"].is_null() => Self::Open,
+            () => Self::Plain,
+        }
+    }
+
+    /// The schema of the parameter.
+    pub(super) fn described(self, schema: Value) -> Value {
+        match self {
+            Self::Plain | Self::List => schema,
+            Self::Json => {
+                json!({ "type": "string", "description": "Written as JSON", "contentSchema": schema })
+            }
+            Self::Open => json!({ "type": "string", "description": "A list or a struct is written as JSON" }),
+        }
+    }
+
+    /// What the texts of a parameter can mean, the most likely first.
+    fn meanings(self, texts: &[&str]) -> VecDeque<Value> {
+        let parsed = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+        let as_lists = [json!(texts), texts.iter().copied().map(parsed).collect()];
+        match (texts, self) {
+            // Earlier releases took a list only as JSON.
+            ([text], Self::List) => {
+                let whole = parsed(text);
+                let (first, last) = if whole.is_array() { (Some(whole), None) } else { (None, Some(whole)) };
+                first.into_iter().chain(as_lists).chain(last).collect()
+            }
+            ([text], Self::Json) => [parsed(text), json!(text)].into(),
+            ([text], Self::Open) if text.starts_with(['{', '[']) => [parsed(text), json!(text)].into(),
+            ([text], _) => [json!(text), parsed(text)].into(),
+            _ => as_lists.into(),
+        }
+    }
+}
+
+/// Reads the arguments, each with its form and whether it is required. Only their types tell a text from a number, so
+/// the next meaning of a parameter is tried when one does not fit.
+pub(super) fn arguments<M: DeserializeOwned>(
+    query: &Query,
+    described: &[(&str, Form, bool)],
+) -> Result<M, Problem> {
+    let mut meanings = BTreeMap::new();
+    for &(name, form, is_required) in described {
+        let texts = query.all(name);
+        if texts.len() > 1 && matches!(form, Form::Plain | Form::Json) {
+            let why = format!("the query parameter {name} is given twice");
+            return Err(Problem::bad_request("doubled-parameter", why));
+        }
+        // An empty list has no parameter.
+        if !texts.is_empty() || form == Form::List && is_required {
+            meanings.insert(name, form.meanings(&texts));
+        }
+    }
+
+    loop {
+        let given = Value::from_iter(meanings.iter().map(|(name, meanings)| (*name, meanings[0].clone())));
+        let error = match serde_path_to_error::deserialize(given) {
+            Ok(arguments) => return Ok(arguments),
+            Err(error) => error,
+        };
+
+        let others = match error.path().iter().next() {
+            Some(Segment::Map { key }) => meanings.get_mut(key.as_str()).filter(|others| others.len() > 1),
+            _ => None,
+        };
+        if others.and_then(VecDeque::pop_front).is_none() {
+            let names = Vec::from_iter(described.iter().map(|(name, ..)| *name)).join(", ");
+            let why = format!("{}; the parameters are: {names}", quoted(&error.to_string()));
+            return Err(Problem::bad_request("bad-parameter", why));
+        }
+    }
+}

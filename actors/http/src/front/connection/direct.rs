@@ -1,0 +1,174 @@
+//! Serves a connection without the HTTP library's dispatcher, for as long as it has only simple requests for keys. Each
+//! head is then parsed once. The requests go to the same application, so admission and permissions are the same. At the
+//! first other request the library takes the connection over, and keeps it.
+
+use super::head::{self, Reading, Simple};
+use super::pipeline::{self, Key, Pipelines};
+use super::{Connection, HELD_BYTES_MAX};
+use crate::front::listener::CLOSE_WITHIN;
+use actix_http::h1::Codec;
+use actix_http::{ConnectionType, HttpMessage, KeepAlive, Request, Response, StatusCode};
+use actix_web::body::BoxBody;
+use bytes::{Buf, BytesMut};
+use ringwork_platform::time::Alarm;
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+const READ_BYTES: usize = 8 * 1024;
+/// Many clients send the body a moment after the head. Slower ones are left to the library and its timeouts.
+const REST_WITHIN: Duration = Duration::from_millis(20);
+
+/// Who goes on with a connection.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Next {
+    Library,
+    Nobody,
+}
+
+impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
+    /// A `head_timeout` of zero is none.
+    pub(crate) async fn serve_directly<F>(
+        &mut self,
+        peer: Option<SocketAddr>,
+        head_timeout: Duration,
+        call: impl Fn(Request) -> F,
+    ) -> io::Result<Next>
+    where
+        F: Future<Output = Result<Response<BoxBody>, Response<BoxBody>>> + 'static,
+    {
+        let Some(pipelines) = self.pipelines.clone().filter(|_| self.frames.is_none()) else {
+            return Ok(Next::Library);
+        };
+        let idle_max =
+            if let KeepAlive::Timeout(time) = pipelines.config.keep_alive() { time } else { Duration::ZERO };
+        let (exchange, mut codec, mut alarm) = (self.exchange(), pipelines.codec(), Alarm::default());
+
+        let has_head = |bytes: &[u8]| !matches!(head::read(bytes), Ok(Reading::Part));
+        if !self.has_input_within(&mut alarm, head_timeout, has_head).await? {
+            let mut response = Response::new(StatusCode::REQUEST_TIMEOUT);
+            response.head_mut().set_connection_type(ConnectionType::Close);
+            self.answer(&mut codec, response).await?;
+        }
+
+        while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max, |_| true).await? {
+            if self.ended && self.buffered.is_empty() {
+                break;
+            }
+
+            let Some(first) =
+                alarm.within(REST_WITHIN, self.read_simple(&pipelines)).await.transpose()?.flatten()
+            else {
+                return Ok(Next::Library);
+            };
+            let (mut last, place, group) = pipelines.group_from(first, &exchange, &self.buffered);
+            self.consume(place.end);
+            last.head_mut().peer_addr = peer;
+            last.extensions_mut().insert(exchange.clone());
+
+            let response = match group {
+                None => self.while_writing(pin!(call(last))).await?.unwrap_or_else(|error| error),
+                Some(group) => {
+                    self.while_writing(pipeline::run(exchange.clone(), group, last, &call).as_mut()).await?
+                }
+            };
+            self.answer(&mut codec, response).await?;
+        }
+
+        alarm.within(CLOSE_WITHIN, self.close()).await;
+        Ok(Next::Nobody)
+    }
+
+    /// Reads through the stack, so that a connection takes only as much memory as it has sent.
+    async fn fill(&mut self) -> io::Result<()> {
+        poll_fn(|context| {
+            let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
+            let mut read = ReadBuf::uninit(&mut space);
+            ready!(Pin::new(&mut self.io).poll_read(context, &mut read))?;
+
+            self.note_read(read.filled());
+            self.buffered.extend_from_slice(read.filled());
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.buffered.advance(bytes);
+
+        // An idle connection keeps no large buffer.
+        if self.buffered.is_empty() && self.buffered.try_reclaim(READ_BYTES + 1) {
+            self.buffered = BytesMut::new();
+        }
+    }
+
+    /// Waits for enough of a request, or for the end of the connection.
+    async fn has_input_within(
+        &mut self,
+        alarm: &mut Alarm,
+        time: Duration,
+        is_enough: fn(&[u8]) -> bool,
+    ) -> io::Result<bool> {
+        let input = async {
+            loop {
+                // Some clients send an empty line after a body.
+                self.buffered.advance(self.buffered.iter().take_while(|byte| b"\r\n".contains(byte)).count());
+                if self.ended || !self.buffered.is_empty() && is_enough(&self.buffered) {
+                    return Ok(true);
+                }
+                self.fill().await?;
+            }
+        };
+        if time.is_zero() { input.await } else { alarm.within(time, input).await.unwrap_or(Ok(false)) }
+    }
+
+    async fn read_simple(&mut self, pipelines: &Pipelines) -> io::Result<Option<(Key, Request, usize)>> {
+        loop {
+            match pipelines.read(&self.buffered) {
+                Simple::Whole(key, request, length) => return Ok(Some((key, request, length))),
+                Simple::Part if !self.ended => {}
+                Simple::Part | Simple::Other => return Ok(None),
+            }
+            self.fill().await?;
+        }
+    }
+
+    /// Sends the output whenever `work` has to wait. It also reads on, to notice that the client has gone.
+    async fn while_writing<T>(
+        &mut self,
+        mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
+    ) -> io::Result<T> {
+        poll_fn(|context| {
+            if let Poll::Ready(done) = work.as_mut().poll(context) {
+                return Poll::Ready(Ok(done));
+            }
+            ready!(Pin::new(&mut *self).poll_flush(context))?;
+            while !self.ended && self.buffered.len() < HELD_BYTES_MAX {
+                ready!(pin!(self.fill()).poll(context))?;
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    async fn answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
+        let exchange = self.exchange();
+        if !exchange.is_broken.get()
+            && self.while_writing(pin!(exchange.write_answer(codec, response))).await?.is_err()
+        {
+            exchange.is_broken.set(true);
+        }
+        self.flush().await
+    }
+
+    /// Closing with requests unread would reset the connection, and the client would lose earlier answers.
+    async fn close(&mut self) -> io::Result<()> {
+        Alarm::default().within(Duration::ZERO, self.fill()).await;
+        self.shutdown().await
+    }
+}

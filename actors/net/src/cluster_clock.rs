@@ -1,0 +1,249 @@
+//! The wall clock of a node: the clock of its machine, as long as a majority of the other members can agree with it,
+//! else the nearest time that they can agree with. This module asks the members for their clocks and stores the
+//! answers. What follows from them is decided in core ([`ringwork_core::clock::agreement`]).
+
+use crate::families;
+use crate::{Channel, Incoming, LinkError, Network};
+use ringwork_core::clock::agreement::{Bounds, ClockReadings};
+use ringwork_core::ids::NodeId;
+use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::wire::codec;
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::{Clock, HybridClock, Moment, TimeSource};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How often every member is asked for its clock.
+const ASKED_EVERY_MS: u64 = 10_000;
+/// How often members that have not answered yet are asked again: a node that starts waits for them.
+const ASKED_AGAIN_MS: u64 = 500;
+/// Time limit for an answer. A later one would be too inaccurate.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const NO_LEAST: i64 = i64::MIN;
+const NO_MOST: i64 = i64::MAX;
+
+#[derive(Default)]
+struct PeerClocks {
+    readings: ClockReadings,
+    /// Members that have answered since this node's start, with or without a time. Earlier releases cannot answer the
+    /// question.
+    answered: BTreeSet<NodeId>,
+    others: Vec<NodeId>,
+    asked_ms: Option<u64>,
+    asked_again_ms: Option<u64>,
+    /// Whether a clock difference has been logged. It is logged once, and again when it is gone.
+    is_wrong: bool,
+}
+
+/// The machine's clock, corrected to stay within the bounds that a majority of the other members agrees on.
+pub struct ClusterClock {
+    machine: Clock,
+    least_ms: AtomicI64,
+    most_ms: AtomicI64,
+    heard: Mutex<PeerClocks>,
+}
+
+impl TimeSource for ClusterClock {
+    fn wall_ms(&self) -> u64 {
+        self.wall_ms_and_micros().0
+    }
+
+    fn wall_ms_and_micros(&self) -> (u64, u16) {
+        let (least, most) = (self.least_ms.load(Ordering::Relaxed), self.most_ms.load(Ordering::Relaxed));
+        let (wall_ms, micros) = self.machine.wall_ms_and_micros();
+        if (least, most) == (NO_LEAST, NO_MOST) || planted(Mutant::TrustOwnClock) {
+            return (wall_ms, micros);
+        }
+        let bounds = Bounds {
+            least_ms: Some(least).filter(|least| *least != NO_LEAST),
+            most_ms: Some(most).filter(|most| *most != NO_MOST),
+        };
+        (bounds.correct(wall_ms, moment_ms(&self.machine)), micros)
+    }
+
+    fn moment(&self) -> Moment {
+        self.machine.moment()
+    }
+}
+
+fn moment_ms(clock: &Clock) -> u64 {
+    clock.moment().as_millis() as u64
+}
+
+impl ClusterClock {
+    /// A clock that shows the machine's time until other members have answered.
+    pub fn over(machine: Clock) -> Arc<Self> {
+        Arc::new(Self {
+            machine,
+            least_ms: AtomicI64::new(NO_LEAST),
+            most_ms: AtomicI64::new(NO_MOST),
+            heard: Mutex::default(),
+        })
+    }
+
+    fn heard(&self) -> MutexGuard<'_, PeerClocks> {
+        locked(&self.heard)
+    }
+
+    /// The machine's clock, without correction. Other members must not get a time that was corrected by their own
+    /// answers.
+    pub fn machine_ms(&self) -> u64 {
+        self.machine.wall_ms()
+    }
+
+    /// How far the machine's clock is ahead of the median of all members' clocks; `None` while too few have answered.
+    pub fn offset_ms(&self) -> Option<i64> {
+        let heard = self.heard();
+        heard.readings.offset_ms(heard.others.len(), self.machine.wall_ms(), moment_ms(&self.machine))
+    }
+
+    /// See [`ClockReadings::lag_ms`].
+    pub fn lag_ms(&self) -> u64 {
+        self.heard().readings.lag_ms(self.wall_ms(), moment_ms(&self.machine))
+    }
+
+    /// Whether a member has answered, with or without a time.
+    pub fn has_asked(&self, node: NodeId) -> bool {
+        self.heard().answered.contains(&node)
+    }
+
+    /// Sets the other members.
+    pub fn set_others(&self, others: &[NodeId]) {
+        let mut heard = self.heard();
+        heard.others = others.to_vec();
+        heard.answered.retain(|node| others.contains(node));
+        self.update_bounds(&mut heard);
+    }
+
+    /// Asks the members that are due.
+    pub fn poll(self: &Arc<Self>, network: &Network, hybrid: &Arc<HybridClock>) {
+        let now_ms = moment_ms(&self.machine);
+        let due = |asked_ms: Option<u64>, every_ms| asked_ms.is_none_or(|asked| now_ms >= asked + every_ms);
+        let others = {
+            let mut heard = self.heard();
+            if due(heard.asked_ms, ASKED_EVERY_MS) {
+                (heard.asked_ms, heard.asked_again_ms) = (Some(now_ms), Some(now_ms));
+                heard.others.clone()
+            } else if due(heard.asked_again_ms, ASKED_AGAIN_MS) {
+                heard.asked_again_ms = Some(now_ms);
+                heard.others.iter().filter(|node| !heard.answered.contains(node)).copied().collect()
+            } else {
+                return;
+            }
+        };
+        for node in others {
+            self.ask(network, node, hybrid);
+        }
+    }
+
+    /// Asks one member. If there is no connection, the next call of `poll` asks again. `hybrid` is the hybrid clock
+    /// that uses this clock.
+    pub fn ask(self: &Arc<Self>, network: &Network, node: NodeId, hybrid: &Arc<HybridClock>) {
+        let clock = self.clone();
+        let hybrid = hybrid.clone();
+        let asked_ms = moment_ms(&self.machine);
+        let (family, version) = (families::CLOCK, families::VERSION);
+        let on_reply = move |reply: Result<Incoming, LinkError>| {
+            let wall_ms = reply.ok().and_then(|reply| codec::decode::<u64>(&reply.body).ok());
+            clock.answered(node, wall_ms, asked_ms, &hybrid);
+        };
+        let _ = network.request(node, Channel::Control, family, version, ANSWER_WITHIN, |_| Ok(()), on_reply);
+    }
+
+    fn answered(&self, node: NodeId, wall_ms: Option<u64>, asked_ms: u64, hybrid: &HybridClock) {
+        let mut heard = self.heard();
+        if !heard.others.contains(&node) {
+            return;
+        }
+        if let Some(wall_ms) = wall_ms {
+            heard.readings.heard(node, wall_ms, asked_ms, moment_ms(&self.machine));
+        }
+        self.update_bounds(&mut heard);
+        if self.wall_ms() < self.machine.wall_ms() {
+            hybrid.go_back();
+        }
+        // This must come last: callers that wait for the answer use the corrected clock from then on.
+        heard.answered.insert(node);
+    }
+
+    fn update_bounds(&self, heard: &mut PeerClocks) {
+        let wall_ms = self.machine.wall_ms();
+        let now_ms = moment_ms(&self.machine);
+        let PeerClocks { readings, others, .. } = heard;
+        readings.retain(others, now_ms);
+        let bounds = readings.bounds(others.len());
+        self.least_ms.store(bounds.least_ms.unwrap_or(NO_LEAST), Ordering::Relaxed);
+        self.most_ms.store(bounds.most_ms.unwrap_or(NO_MOST), Ordering::Relaxed);
+
+        let offset_ms = readings.offset_ms(others.len(), wall_ms, now_ms).unwrap_or(0);
+        let corrected = bounds.correct(wall_ms, now_ms) != wall_ms;
+        if !heard.is_wrong && (corrected || offset_ms.unsigned_abs() > 2 * CLOCK_DIFFERENCE_MS_MAX) {
+            heard.is_wrong = true;
+            tracing::warn!(
+                offset_ms,
+                corrected,
+                "this machine's clock differs from the other members'; if a majority of them agrees, this node uses \
+                 theirs. Set the clocks, and run a time service"
+            );
+        } else if heard.is_wrong && !corrected && offset_ms.unsigned_abs() <= CLOCK_DIFFERENCE_MS_MAX {
+            heard.is_wrong = false;
+            tracing::info!(offset_ms, "this machine's clock agrees with the other members' again");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicU64;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    #[derive(Default)]
+    struct Machine {
+        wall_ms: AtomicU64,
+        moment_ms: AtomicU64,
+    }
+
+    impl TimeSource for Machine {
+        fn wall_ms(&self) -> u64 {
+            self.wall_ms.load(Ordering::SeqCst)
+        }
+        fn moment(&self) -> Moment {
+            Duration::from_millis(self.moment_ms.load(Ordering::SeqCst))
+        }
+    }
+
+    #[test]
+    fn a_node_goes_by_its_machine_until_two_of_three_say_otherwise() {
+        let machine = Arc::new(Machine::default());
+        machine.wall_ms.store(10 * HOUR_MS, Ordering::SeqCst);
+        let clock = ClusterClock::over(Clock::of(machine.clone()));
+        let others = [NodeId([1; 16]), NodeId([2; 16])];
+        let hybrid = HybridClock::new(Clock::of(clock.clone()));
+        let answered = |node, wall_ms| clock.answered(node, wall_ms, 0, &hybrid);
+        clock.set_others(&others);
+        assert_eq!((clock.wall_ms(), clock.offset_ms()), (10 * HOUR_MS, None));
+        answered(others[0], Some(11 * HOUR_MS));
+        assert_eq!(clock.wall_ms(), 10 * HOUR_MS, "one of three may be wrong itself");
+        answered(others[1], None);
+        assert!(
+            clock.has_asked(others[1]) && clock.wall_ms() == 10 * HOUR_MS,
+            "an earlier release says nothing"
+        );
+        answered(others[1], Some(11 * HOUR_MS));
+        assert_eq!(clock.wall_ms(), 11 * HOUR_MS);
+        assert_eq!(clock.offset_ms(), Some(-(HOUR_MS as i64)));
+        assert_eq!(clock.machine_ms(), 10 * HOUR_MS, "others are told what the machine says");
+        // The machine's clock is set to another time while the node runs. The clock used must not jump, whatever the
+        // new time is.
+        machine.moment_ms.store(5_000, Ordering::SeqCst);
+        machine.wall_ms.store(99 * HOUR_MS, Ordering::SeqCst);
+        assert_eq!(clock.wall_ms(), 11 * HOUR_MS + 5_000);
+        clock.set_others(&others[..1]);
+        assert_eq!(clock.wall_ms(), 99 * HOUR_MS, "of two nobody knows who is right");
+    }
+}

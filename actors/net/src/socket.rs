@@ -1,0 +1,331 @@
+//! The only file that uses TCP: connecting, listening, moving a connection to another thread. This module decides
+//! whether a connection is encrypted, and nothing about the data. Simulations provide another [`Transport`].
+
+use super::certificates::{Certificates, Holder};
+use super::tls::{self, Secured};
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+
+/// The transport for connections between nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct Transport(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    Tcp,
+    Secured {
+        certificates: Arc<Certificates>,
+        /// Opens no connection without encryption, even while they are accepted.
+        only: bool,
+    },
+    Given(Arc<dyn GivenTransport>),
+}
+
+impl Transport {
+    /// TCP of the operating system.
+    pub fn tcp() -> Self {
+        Self(Kind::Tcp)
+    }
+
+    /// TCP with TLS, as far as this node and the others have certificates. Without them, connections are not encrypted
+    /// until [`Certificates::require`] refuses such connections.
+    pub fn secured(certificates: Arc<Certificates>) -> Self {
+        Self(Kind::Secured { certificates, only: false })
+    }
+
+    /// The certificates, if there can be any.
+    pub fn certificates(&self) -> Option<&Arc<Certificates>> {
+        match &self.0 {
+            Kind::Secured { certificates, .. } => Some(certificates),
+            _ => None,
+        }
+    }
+
+    /// The same, but it opens encrypted connections only.
+    pub(super) fn only_secured(&self) -> Self {
+        match &self.0 {
+            Kind::Secured { certificates, .. } => {
+                Self(Kind::Secured { certificates: certificates.clone(), only: true })
+            }
+            _ => self.clone(),
+        }
+    }
+
+    /// Whether connections without encryption are refused.
+    pub(super) fn requires_certificates(&self) -> bool {
+        self.certificates().is_some_and(|certificates| certificates.is_required())
+    }
+
+    /// Another transport that delivers bytes in order, such as a simulated network.
+    pub fn given(transport: Arc<dyn GivenTransport>) -> Self {
+        Self(Kind::Given(transport))
+    }
+}
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            Kind::Tcp => "tcp",
+            Kind::Secured { .. } => "tcp with certificates",
+            Kind::Given(_) => "given",
+        })
+    }
+}
+
+/// A connection of another transport than TCP.
+pub trait GivenStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> GivenStream for S {}
+
+/// The future result of connecting.
+pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Box<dyn GivenStream>>> + Send>>;
+
+/// An accepted connection, with the address of the other side.
+pub type Accepted = (Box<dyn GivenStream>, SocketAddr);
+
+/// Another transport than TCP, as seen by one node.
+pub trait GivenTransport: Send + Sync {
+    /// Connects to `address`, host and port.
+    fn connect(&self, address: &str) -> Dialling;
+    /// Binds to an address. Returns the address that it is bound to.
+    fn bind(&self, address: SocketAddr) -> io::Result<(Box<dyn GivenListener>, SocketAddr)>;
+}
+
+/// Accepts connections of another transport than TCP.
+pub trait GivenListener: Send {
+    /// The next connection.
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Accepted>>;
+}
+
+/// A connection, bound to the thread that created it.
+pub(super) enum Socket {
+    Tcp(TcpStream),
+    Secured(Box<Secured>),
+    Given(Box<dyn GivenStream>),
+}
+
+/// A connection on its way between two threads.
+pub(super) enum Portable {
+    Tcp(std::net::TcpStream),
+    Secured(Box<Secured>, std::net::TcpStream),
+    Given(Box<dyn GivenStream>),
+}
+
+/// A bound address that no thread serves yet.
+pub(super) enum Bound {
+    Tcp(std::net::TcpListener),
+    Given(Box<dyn GivenListener>),
+}
+
+/// A listening socket, bound to the thread that serves it.
+pub(super) enum Acceptor {
+    Tcp(TcpListener),
+    Given(Box<dyn GivenListener>),
+}
+
+async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    // Frames are combined before they are written, so waiting for more data would only add delay.
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Connects to `address`, a host and a port. A host name is resolved each time, and all its addresses are tried. The
+/// connection is encrypted if both sides have certificates.
+pub(super) async fn connect(transport: &Transport, address: &str) -> io::Result<Socket> {
+    match &transport.0 {
+        Kind::Tcp => connect_tcp(address).await.map(Socket::Tcp),
+        Kind::Secured { certificates, only } => {
+            let only = *only || certificates.is_required();
+            let Some(own) = certificates.current() else {
+                if only {
+                    return Err(no_certificate(certificates));
+                }
+                return connect_tcp(address).await.map(Socket::Tcp);
+            };
+            match Secured::connect(connect_tcp(address).await?, &own).await {
+                Ok(mut secured) => {
+                    secured.watch_revocations(certificates).map(|()| Socket::Secured(Box::new(secured)))
+                }
+                // A node that has no certificate yet.
+                Err(error) if !only && tls::speaks_no_tls(&error) => {
+                    connect_tcp(address).await.map(Socket::Tcp)
+                }
+                Err(error) => Err(tls::explained(error)),
+            }
+        }
+        Kind::Given(transport) => transport.connect(address).await.map(Socket::Given),
+    }
+}
+
+fn no_certificate(certificates: &Certificates) -> io::Error {
+    let directory = certificates.directory().display();
+    let why = format!("this node has no certificate in {directory}; create one with 'ringwork cert'");
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+/// The addresses that a host and port resolve to, sorted.
+pub(super) async fn resolve(transport: &Transport, address: &str) -> io::Result<Vec<String>> {
+    match &transport.0 {
+        Kind::Tcp | Kind::Secured { .. } => {
+            let mut found: Vec<SocketAddr> = tokio::net::lookup_host(address).await?.collect();
+            found.sort();
+            found.dedup();
+            Ok(found.iter().map(ToString::to_string).collect())
+        }
+        Kind::Given(_) => Ok(vec![address.to_owned()]),
+    }
+}
+
+/// Binds to an address. Returns the address that it is bound to; port 0 chooses a free port.
+pub(super) fn bind(transport: &Transport, address: SocketAddr) -> io::Result<(Bound, SocketAddr)> {
+    match &transport.0 {
+        Kind::Tcp | Kind::Secured { .. } => {
+            let listener = std::net::TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            let local = listener.local_addr()?;
+            Ok((Bound::Tcp(listener), local))
+        }
+        Kind::Given(transport) => {
+            transport.bind(address).map(|(listener, local)| (Bound::Given(listener), local))
+        }
+    }
+}
+
+impl Bound {
+    /// Begins to listen on the calling thread.
+    pub(super) fn adopt(self) -> io::Result<Acceptor> {
+        match self {
+            Self::Tcp(listener) => TcpListener::from_std(listener).map(Acceptor::Tcp),
+            Self::Given(listener) => Ok(Acceptor::Given(listener)),
+        }
+    }
+}
+
+impl Acceptor {
+    /// The next connection, with the address of the other side.
+    pub(super) async fn accept(&mut self) -> io::Result<(Socket, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, from) = listener.accept().await?;
+                stream.set_nodelay(true)?;
+                Ok((Socket::Tcp(stream), from))
+            }
+            Self::Given(listener) => {
+                let (stream, from) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await?;
+                Ok((Socket::Given(stream), from))
+            }
+        }
+    }
+}
+
+impl Socket {
+    /// Detaches the connection from this thread.
+    pub(super) fn into_portable(self) -> io::Result<Portable> {
+        match self {
+            Self::Tcp(stream) => stream.into_std().map(Portable::Tcp),
+            Self::Secured(mut secured) => {
+                let stream = secured.detach()?;
+                Ok(Portable::Secured(secured, stream))
+            }
+            Self::Given(stream) => Ok(Portable::Given(stream)),
+        }
+    }
+}
+
+impl Portable {
+    /// Attaches the connection to the calling thread.
+    pub(super) fn adopt(self) -> io::Result<Socket> {
+        match self {
+            Self::Tcp(stream) => TcpStream::from_std(stream).map(Socket::Tcp),
+            Self::Secured(mut secured, stream) => {
+                secured.attach(stream)?;
+                Ok(Socket::Secured(secured))
+            }
+            Self::Given(stream) => Ok(Socket::Given(stream)),
+        }
+    }
+}
+
+/// Encrypts an accepted connection if the other side begins with TLS.
+pub(super) async fn secure_inbound(transport: &Transport, socket: Socket) -> io::Result<Socket> {
+    let (Some(certificates), Socket::Tcp(stream)) = (transport.certificates(), &socket) else {
+        return Ok(socket);
+    };
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    let stream = match socket {
+        Socket::Tcp(stream) if first == [tls::FIRST_BYTE] => stream,
+        other => return Ok(other),
+    };
+    let own = certificates.current().ok_or_else(|| no_certificate(certificates))?;
+    Secured::accept(stream, &own).await.map(|secured| Socket::Secured(Box::new(secured)))
+}
+
+impl Socket {
+    /// The other side, if it has shown a certificate.
+    pub(super) fn peer(&self) -> Option<&Holder> {
+        match self {
+            Self::Secured(secured) => Some(&secured.peer.details.holder),
+            Self::Tcp(_) | Self::Given(_) => None,
+        }
+    }
+
+    /// See [`Secured::watch_revocations`].
+    pub(super) fn watch_revocations(&mut self, transport: &Transport) -> io::Result<()> {
+        match (self, transport.certificates()) {
+            (Self::Secured(secured), Some(certificates)) => secured.watch_revocations(certificates),
+            _ => Ok(()),
+        }
+    }
+
+    /// The version of this node's certificate that the connection uses; 0 for none.
+    pub(super) fn certificate_version(&self) -> u64 {
+        match self {
+            Self::Secured(secured) => secured.version,
+            Self::Tcp(_) | Self::Given(_) => 0,
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_read(cx, into),
+            Self::Secured(secured) => Pin::new(&mut **secured).poll_read(cx, into),
+            Self::Given(stream) => Pin::new(stream).poll_read(cx, into),
+        }
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Secured(secured) => Pin::new(&mut **secured).poll_write(cx, bytes),
+            Self::Given(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Secured(secured) => Pin::new(&mut **secured).poll_flush(cx),
+            Self::Given(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Secured(secured) => Pin::new(&mut **secured).poll_shutdown(cx),
+            Self::Given(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

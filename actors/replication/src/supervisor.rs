@@ -1,0 +1,110 @@
+//! Keeps one sender running for each module of each link that is not paused, and removes feeds that nobody will read.
+//! A sender may be dropped at any point, because feeds keep what is not confirmed.
+//!
+//! All of this has a thread of its own, which reads from the disk. A cluster that never had a link does not start it.
+
+use super::Replication;
+use super::peer::Peer;
+use super::sender::Sender;
+use ringwork_cluster::partition::vnode::link_feed::{FeedRows, LinkTask};
+use ringwork_core::module::store::{KeyspaceId, StoreError};
+use ringwork_core::replication::directory::{Directory, Link};
+use ringwork_platform::spawner::spawn;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+const RECONCILE_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+
+/// A task that ends when this is dropped.
+struct Task(JoinHandle<()>);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(super) fn start_when_needed(replication: &Arc<Replication>) {
+    let mut changes = replication.node.metadata.subscribe();
+    let weak = Arc::downgrade(replication);
+    let start = async move {
+        let is_needed = changes.wait_for(|metadata| Directory::exists(metadata)).await.is_ok();
+        if let Some(replication) = weak.upgrade().filter(|_| is_needed) {
+            replication.node.spawner.clone().on_new_thread(|| replication.supervise());
+        }
+    };
+    replication.node.spawner.on_control(move || drop(spawn(start)));
+}
+
+impl Replication {
+    async fn supervise(self: Arc<Self>) {
+        let node = &self.node;
+        let mut changes = node.metadata.subscribe();
+        let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
+        let mut swept = None;
+        let mut knows_limits = false;
+        let _collector = Task(spawn(self.clone().run_collector()));
+        let _own_writes = Task(spawn(self.clone().note_own_writes()));
+
+        while !node.is_stopping() {
+            // A node that was away must first learn whether its links still exist, and whether its data is too old.
+            let is_ready = node.spawner.complete() && node.metadata.is_confirmed();
+            if is_ready && let Err(error) = self.settle_old_data().await {
+                tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
+            }
+            knows_limits = knows_limits || is_ready && self.remember_own_limits().await.is_ok();
+            if let Some(directory) = self.directory().ok().filter(|_| is_ready) {
+                running.retain(|name, (link, senders)| {
+                    directory.links.get(name) == Some(link)
+                        && !senders.iter().any(|task| task.0.is_finished())
+                });
+                for (name, link) in directory.links.iter().filter(|(_, link)| !link.is_paused) {
+                    running
+                        .entry(name.clone())
+                        .or_insert_with(|| (link.clone(), self.start_senders(name, link)));
+                }
+
+                let occasion = (directory.feeds(), node.clock.moment().as_secs() / SWEEP_EVERY.as_secs());
+                if swept.replace(occasion.clone()) != Some(occasion)
+                    && let Err(error) = self.sweep(&directory)
+                {
+                    tracing::warn!(%error, "cannot remove the feeds of former links");
+                }
+            }
+            let _ = tokio::time::timeout(node.ticker.until_next(RECONCILE_EVERY), changes.changed()).await;
+        }
+    }
+
+    fn start_senders(self: &Arc<Self>, name: &str, link: &Link) -> Vec<Task> {
+        let peer = Rc::new(Peer::new(self, link.clone()));
+        let senders = link.modules.iter().filter_map(|(module, linked)| {
+            Some(Sender::new(name, peer.clone(), self.service(module).ok()?.clone(), *linked))
+        });
+        senders.map(|sender| Task(spawn(sender.run()))).collect()
+    }
+
+    /// Ends the feeds of removed links, and of partitions that have moved. If a partition returns, it has another
+    /// ownership, and so gets a new feed.
+    fn sweep(&self, directory: &Directory) -> Result<(), StoreError> {
+        let node = &self.node;
+        let feeds = directory.feeds();
+        self.progress.keep_only(&feeds);
+
+        let own = node.store.open(&KeyspaceId::Node)?;
+        for (module, service) in &self.services {
+            for rows in FeedRows::all(&own, module, None)? {
+                if !feeds.contains(&rows.id)
+                    || node.ring.load().state().holder(rows.partition) != Some(node.id)
+                {
+                    service.tell(rows.partition, LinkTask::End(rows.id, rows.partition));
+                    node.storage.submit(rows.removal(&own)?, false, |_| {});
+                }
+            }
+        }
+        super::contact::remove_records(node, &own, &feeds)
+    }
+}

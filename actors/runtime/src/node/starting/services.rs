@@ -1,0 +1,99 @@
+//! Checks the modules of a node, starts their vnode masters, and at the end their jobs.
+
+use super::run_on_control;
+use crate::node::keyspaces::{create_keyspaces, mark_hinted};
+use crate::node::{ServiceStart, StartedService};
+use ringwork_cluster::context::modules::HostedEffect;
+use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_cluster::context::run_time_settings::{self};
+use ringwork_cluster::partition::hosted::Services;
+use ringwork_core::module::vnode::is_service_name;
+use ringwork_platform::spawner::spawn;
+use ringwork_store::start_error::StartError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) fn check_service_names(services: &[ServiceStart]) -> Result<(), StartError> {
+    let mut names = BTreeSet::new();
+    for ServiceStart { name, .. } in services {
+        if !is_service_name(name) || !names.insert(*name) {
+            return Err(StartError::ServiceName(name));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn effects_by_name(
+    effects: Vec<(&'static str, HostedEffect)>,
+) -> Result<BTreeMap<&'static str, HostedEffect>, StartError> {
+    let mut by_name = BTreeMap::new();
+    for (name, run) in effects {
+        if by_name.insert(name, run).is_some() {
+            return Err(StartError::Module(format!("two effects are named {name:?}")));
+        }
+    }
+    Ok(by_name)
+}
+
+/// Phase 6: a vnode master for each service.
+pub(super) struct RunningServices {
+    pub(super) hosted: Services,
+    pub(super) handles: crate::node::Handles,
+    pub(super) repairing: Vec<Box<dyn FnOnce() + Send>>,
+}
+
+pub(super) async fn start_services(
+    core: &Arc<NodeCore>,
+    services: Vec<ServiceStart>,
+    settings: &mut Vec<run_time_settings::RunTimeSetting>,
+) -> Result<RunningServices, StartError> {
+    for ServiceStart { name, is_rare, .. } in &services {
+        if !is_rare {
+            create_keyspaces(core, name)?;
+        }
+        core.unverified.expect(name);
+    }
+    mark_hinted(core)?;
+    let mut hosted = Vec::new();
+    let mut handles = BTreeMap::new();
+    let mut repairing = Vec::new();
+    let services =
+        services.into_iter().map(|service| (service.name, service.module, (service.start)(core.clone())));
+    let services: Vec<(_, _, StartedService)> = services.collect();
+    // An actor may look for another module as soon as it is created.
+    let _ = core
+        .modules
+        .services
+        .set(services.iter().map(|(name, _, it)| (*name, Arc::downgrade(&it.reachable))).collect());
+
+    for (_, module, service) in services {
+        run_on_control(&core.spawner, service.start_master).await;
+        hosted.push(service.hosted);
+        handles.insert(module, service.handle);
+        repairing.push(service.start_repair);
+        settings.extend(service.properties);
+    }
+    hosted.sort_by_key(|service| service.name());
+    Ok(RunningServices { hosted: Arc::new(hosted), handles, repairing })
+}
+
+/// Phase 12: timers, messages and effects. They run on a shard, like the requests of clients.
+pub(super) fn start_jobs(core: &Arc<NodeCore>) {
+    ringwork_cluster::outbox::failing::answer(core);
+    ringwork_cluster::backup::answer(core);
+
+    let node = core.clone();
+    let start = async move {
+        while !node.spawner.complete() && !node.is_stopping() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        for (number, (_, service)) in node.modules.all().into_iter().enumerate() {
+            node.spawner.on_shard(number, move || service.start_jobs());
+        }
+        if let Some(hooks) = node.entity_hooks() {
+            hooks.lifecycle.clone().start();
+        }
+    };
+    core.spawner.on_control(move || drop(spawn(start)));
+}

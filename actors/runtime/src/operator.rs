@@ -1,6 +1,0 @@
-//! The requests of operators to a running node, and the status that they see.
-
-pub(crate) mod cluster_administration;
-pub mod handoff_metrics;
-pub(crate) mod handoff_status;
-pub(crate) mod setting_administration;

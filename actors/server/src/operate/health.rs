@@ -1,0 +1,171 @@
+//! Read-only routes for monitoring: liveness, readiness, metrics and status.
+
+use super::disk::DiskState;
+use actix_web::{HttpResponse, web};
+use ringwork_cluster::cluster::administration::MemberStatus;
+use ringwork_http::front::AppState;
+use ringwork_replication::Replication;
+use ringwork_runtime::node::ServiceCensus;
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Live {
+    live: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Readiness {
+    ready: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'static str>,
+    /// Each seed's reply, or the reason why it has not replied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seeds: Option<serde_json::Value>,
+}
+
+/// One node, and its view of the cluster.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct NodeStatus {
+    node: String,
+    id: String,
+    version: &'static str,
+    pid: u32,
+    boot: u32,
+    ready: bool,
+    settled: bool,
+    stopping: bool,
+    clock_offset_ms: Option<i64>,
+    uptime_ms: u64,
+    http_address: String,
+    security: &'static str,
+    cluster: String,
+    claimant: Option<String>,
+    ring_ready: bool,
+    waiting_for: Vec<String>,
+    epoch: u64,
+    members: Vec<MemberStatus>,
+    ring_size: usize,
+    partitions_owned: usize,
+    durability: &'static str,
+    disk: DiskState,
+    vnodes_running: usize,
+    services: Vec<ServiceCensus>,
+    handoff: TransferCounts,
+    http_requests_inside: usize,
+    storage_queue_writes: usize,
+    storage_queue_bytes: usize,
+    counters: BTreeMap<&'static str, u64>,
+    /// What needs attention about links. Absent if nothing does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(default)]
+    links: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TransferCounts {
+    running_in: usize,
+    running_out: usize,
+    waiting: usize,
+    paused: bool,
+}
+
+pub(super) async fn ping() -> HttpResponse {
+    // With a charset, Riak's client nodiak does not take it for text.
+    HttpResponse::Ok().content_type("text/plain").body("OK")
+}
+
+pub(super) async fn live() -> HttpResponse {
+    HttpResponse::Ok().json(Live { live: true })
+}
+
+pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
+    // Such a node is cut off from the others, so load balancers should avoid it.
+    let is_revoked = state.security.certificates().is_some_and(|own| own.is_own_revoked());
+    let is_blocked = state.core.has_blocked_worker();
+    if state.is_ready() && !is_revoked && !is_blocked {
+        HttpResponse::Ok().json(Readiness { ready: true, why: None, seeds: None })
+    } else {
+        let why = match (state.core.is_stopping(), state.core.is_outside()) {
+            (true, _) => "stopping",
+            (false, true) => "waiting to be taken into a cluster by one of its seeds",
+            _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",
+            _ if is_blocked => "a method blocks one of its workers; 'doctor' names it",
+            _ if is_revoked => "the certificate of this node is revoked",
+            _ if ringwork_http::front::access::is_locked(&state) => {
+                "waiting for another member to confirm its security settings"
+            }
+            (false, false) => "starting",
+        };
+        let seeds = state.core.founding.waits_for();
+        let seeds = (state.core.is_outside() && !seeds.is_empty()).then(|| serde_json::json!(*seeds));
+        HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why: Some(why), seeds })
+    }
+}
+
+/// Describes the node's security mode in one sentence.
+fn security(state: &AppState) -> &'static str {
+    let has_certificate =
+        state.security.certificates().is_some_and(|certificates| certificates.current().is_some());
+    match (state.security.is_required(), has_certificate) {
+        (true, true) => "required",
+        (true, false) => "required, but this node has no certificate: other nodes refuse it",
+        (false, true) => "open: takes encrypted connections, and others, too",
+        (false, false) => "open: everybody who reaches this node can read and change all data",
+    }
+}
+
+pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
+    let links =
+        match state.module::<Arc<Replication>>().ok().filter(|links| links.is_used() && state.is_ready()) {
+            Some(links) => super::replication::findings::findings(&links.status().await),
+            None => Vec::new(),
+        };
+
+    let core = &state.core;
+    let view = core.ring.load();
+    let cluster = state.administration.cluster_status();
+    let census = (state.census)();
+    let (writes, bytes) = core.storage.waiting();
+    let handoff = core.handoff.counts();
+    let vnodes: usize = census.iter().map(|c| c.vnodes_running).sum();
+    HttpResponse::Ok().json(NodeStatus {
+        node: core.name.clone(),
+        id: core.id.to_string(),
+        version: env!("CARGO_PKG_VERSION"),
+        pid: std::process::id(),
+        boot: core.boot.0,
+        ready: state.is_ready(),
+        settled: cluster.settled,
+        stopping: core.is_stopping(),
+        clock_offset_ms: core.clock_offset_ms(),
+        uptime_ms: core.clock.moment().as_millis() as u64,
+        http_address: state.address.to_string(),
+        security: security(&state),
+        cluster: view.state().cluster().to_string(),
+        claimant: cluster.claimant,
+        ring_ready: cluster.ring_ready,
+        waiting_for: cluster.waiting_for,
+        epoch: cluster.epoch,
+        members: cluster.members,
+        ring_size: view.size().count(),
+        partitions_owned: view.state().held_by(core.id).count(),
+        durability: state.durability,
+        disk: DiskState::of(core),
+        vnodes_running: vnodes,
+        services: census,
+        handoff: TransferCounts {
+            running_in: handoff.running_in,
+            running_out: handoff.running_out,
+            waiting: handoff.waiting,
+            paused: handoff.paused,
+        },
+        http_requests_inside: state.door.inside(),
+        storage_queue_writes: writes,
+        storage_queue_bytes: bytes,
+        counters: core.telemetry.read().into_iter().map(|(name, _, value)| (name, value)).collect(),
+        links: links.into_iter().map(|(_, found)| found).collect(),
+    })
+}

@@ -1,0 +1,132 @@
+//! `GET /metrics`: gathers the metrics of all parts of a node.
+
+use actix_web::{HttpResponse, web};
+use ringwork_cluster::cluster::administration::Availability;
+use ringwork_cluster::operator::handoff_metrics;
+use ringwork_cluster::outbox::failing;
+use ringwork_http::front::AppState;
+use ringwork_platform::metrics::Metrics;
+use ringwork_platform::{open_files, process};
+use ringwork_replication::Replication;
+use std::sync::Arc;
+
+pub(super) async fn answer(state: web::Data<AppState>) -> HttpResponse {
+    HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(of(&state).text())
+}
+
+/// All metrics of a node.
+pub(crate) fn of(state: &AppState) -> Metrics {
+    let (mut metrics, core) = (Metrics::default(), &state.core);
+    state.modules.traffic.add_metrics(&mut metrics);
+    add_cluster(state, &mut metrics);
+    add_resources(state, &mut metrics);
+    super::disk::add_metrics(core, &mut metrics);
+    core.telemetry.add_metrics(&mut metrics);
+    add_queues(state, &mut metrics);
+    add_security(state, &mut metrics);
+    handoff_metrics::add_metrics(&core.handoff.snapshot(), &mut metrics);
+    core.repair.add_metrics(&mut metrics);
+    state.module::<Arc<Replication>>().iter().for_each(|links| links.add_metrics(&mut metrics));
+    failing::add_metrics(core, &mut metrics);
+    super::quarantine::add_metrics(core, &mut metrics);
+    metrics
+        .gauge("actor_entries_unreadable", "Stored entries that the actors cannot read.")
+        .set(core.entries_unreadable());
+    core.entity_hooks().inspect(|hooks| hooks.health.add_metrics(&mut metrics));
+    crate::logging::add_metrics(&mut metrics);
+    state.modules.metrics.iter().for_each(|metric| metric.add_to(&mut metrics));
+    metrics
+}
+
+fn add_cluster(state: &AppState, metrics: &mut Metrics) {
+    let cluster = state.administration.cluster_status();
+    let labels = [("node", &*state.core.name), ("version", env!("CARGO_PKG_VERSION"))];
+    metrics.gauge("node_info", "Always 1, with the node's name and version as labels.").with(&labels, 1.0);
+    metrics.gauge("ready", "Whether the node serves requests.").set(state.is_ready());
+    metrics.gauge("settled", "Whether no partition has yet to move.").set(cluster.settled);
+
+    let mut members = metrics.gauge("members", "Members by the `state` in which this node sees them.");
+    for (word, seen) in
+        [("up", Availability::Up), ("suspect", Availability::Suspect), ("down", Availability::Down)]
+    {
+        members.with(
+            &[("state", word)],
+            cluster.members.iter().filter(|member| member.available == seen).count(),
+        );
+    }
+
+    let help = "How far this machine's clock is ahead of the median of all members' clocks. It has no value until \
+        that is known.";
+    let offset = metrics.gauge("clock_offset_milliseconds", help);
+    if let Some(offset_ms) = state.core.clock_offset_ms() {
+        offset.set(offset_ms);
+    }
+}
+
+fn add_resources(state: &AppState, metrics: &mut Metrics) {
+    metrics.counter("cpu_seconds", "CPU time of the process.").set(process::cpu_seconds());
+
+    let space = state.core.store.space();
+    let usage = space.map(|space| space.usage());
+    for (name, help, value) in [
+        ("memory_resident_bytes", "Resident memory of the process.", process::resident_bytes()),
+        (
+            "memory_limit_bytes",
+            "`node.memory_bytes_max`, or the container's limit.",
+            state.modules.memory_bytes_max,
+        ),
+        ("open_files", "Open files and sockets.", process::open_files()),
+        ("open_files_limit", "How many the process may have.", Some(open_files::allowed() as u64)),
+        ("store_bytes", "Size of the store's tables and journals.", usage.map(|usage| usage.used_bytes)),
+        ("disk_free_bytes", "Free space on the store's disk.", usage.map(|usage| usage.free_bytes)),
+        ("disk_size_bytes", "Size of the store's disk.", usage.map(|usage| usage.disk_bytes)),
+        (
+            "disk_full",
+            "Whether the node refuses writes for lack of space.",
+            space.map(|space| space.is_full().into()),
+        ),
+    ] {
+        let mut series = metrics.gauge(name, help);
+        value.into_iter().for_each(|value| series.with(&[], value));
+    }
+}
+
+fn add_queues(state: &AppState, metrics: &mut Metrics) {
+    let ((writes, bytes), census) = (state.core.storage.waiting(), (state.census)());
+    let vnodes: usize = census.iter().map(|service| service.vnodes_running).sum();
+    let waiting: usize = census.iter().map(|service| service.requests_waiting).sum();
+    for (name, help, value) in [
+        ("storage_queue_writes", "Writes queued for the storage thread.", writes),
+        ("storage_queue_bytes", "Bytes queued for the storage thread.", bytes),
+        ("http_requests_inside", "HTTP requests in flight.", state.door.inside()),
+        ("http_answer_bytes", "Bytes of large responses in flight.", state.answers.held()),
+        ("vnodes_running", "Vnodes that run on this node.", vnodes),
+        ("vnodes_resting", "Vnodes waiting to be restarted after a failure.", state.core.resting.all().len()),
+        ("vnode_requests_waiting", "Requests in flight to vnodes.", waiting),
+    ] {
+        metrics.gauge(name, help).set(value);
+    }
+
+    let help =
+        "CPU time of commits, from samples. They run one at a time, so a rate near 1 limits the writes.";
+    metrics
+        .counter("storage_commit_cpu_seconds", help)
+        .set(state.core.storage.locked_cpu_time().as_secs_f64());
+}
+
+/// When the first certificate that the node uses expires, in seconds since 1970.
+pub(super) fn certificate_expires_s(state: &AppState) -> Option<u64> {
+    Some(state.security.certificates()?.current()?.first_expiry.0.as_secs())
+}
+
+fn add_security(state: &AppState, metrics: &mut Metrics) {
+    let help =
+        "When the first certificate that this node uses expires, in seconds since 1970; NaN without one.";
+    let expires_s = certificate_expires_s(state).map_or(f64::NAN, |seconds| seconds as f64);
+    metrics.gauge("certificate_expires_timestamp_seconds", help).set(expires_s);
+
+    let help = "Requests refused because of a wrong or missing login, or lack of encryption.";
+    metrics.counter("logins_failed", help).set(state.security.logins_failed.value());
+    let help = "Requests refused because the user lacks a permission.";
+    metrics.counter("requests_forbidden", help).set(state.security.requests_forbidden.value());
+}

@@ -1,0 +1,185 @@
+//! `GET /admin/overview`: the members, each with its own report of load, disk, memory and transfers. The dashboard and
+//! `ringwork doctor` ask one node, and that asks the others.
+
+use super::backup::last::LastBackup;
+use super::disk::DiskState;
+use super::metrics::certificate_expires_s;
+use actix_web::{HttpRequest, HttpResponse, web};
+use futures_util::future::{OptionFuture, join, join_all};
+use ringwork_cluster::cluster::administration::{ClusterStatus, TransferStatus};
+use ringwork_cluster::context::backlog::Backlog;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::wire::codec;
+use ringwork_http::front::AppState;
+use ringwork_http::front::changes;
+use ringwork_http::front::input::Query;
+use ringwork_http::front::traffic::{BOUNDS_SECONDS, ModuleTraffic};
+use ringwork_platform::{open_files, process};
+use ringwork_replication::Replication;
+use ringwork_replication::status::ReplicationStatus;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name under which nodes ask each other. No service can have it.
+const NAME: &str = "\0report";
+/// Short, because the dashboard asks every second.
+const REPORT_WITHIN: Duration = Duration::from_millis(800);
+
+/// The cluster at a glance.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Overview {
+    /// The cluster, as the asked node sees it.
+    pub cluster: ClusterStatus,
+    /// The number of copies of each key.
+    pub replicas: usize,
+    /// The time at the asked node, in milliseconds since 1970.
+    pub now_ms: u64,
+    /// Null if none is known.
+    pub(crate) last_backup: Option<LastBackup>,
+    /// The upper ends of the latency ranges in `modules`.
+    pub(crate) latency_bounds_seconds: Vec<f64>,
+    /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
+    pub reports: BTreeMap<String, Report>,
+    /// Null if the cluster never had to do with a link.
+    pub replication: Option<ReplicationStatus>,
+    /// What needs attention about links, in words, each with whether it needs action now.
+    #[serde(default)]
+    pub(crate) replication_findings: Vec<(bool, String)>,
+    /// The calls in quarantine, in words.
+    #[serde(default)]
+    pub quarantined: Vec<String>,
+    /// The calls that block a thread of a member now, in words.
+    #[serde(default)]
+    pub blocking: Vec<String>,
+}
+
+/// What a node says about itself. Nodes send it as JSON, so that it can gain fields.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Report {
+    pub version: String,
+    pub http_address: String,
+    pub uptime_ms: u64,
+    pub ready: bool,
+    /// Whether requests need a login.
+    pub secured: bool,
+    /// In seconds since 1970.
+    pub certificate_expires_s: Option<u64>,
+    pub clock_offset_ms: Option<i64>,
+    pub cpu_seconds: f64,
+    pub memory_bytes: Option<u64>,
+    pub memory_bytes_max: Option<u64>,
+    pub open_files: Option<u64>,
+    pub open_files_max: u64,
+    /// Null if the node keeps its data in memory.
+    pub disk: Option<Disk>,
+    pub disk_state: DiskState,
+    /// Vnodes that wait to be restarted after a failure.
+    pub vnodes_resting: usize,
+    /// Stored entries that the actors of this node cannot read.
+    pub entries_unreadable: u64,
+    /// What is wrong with the groups of entities, each with whether it needs action now. Null without entities.
+    pub entities: Option<Vec<(bool, String)>>,
+    /// The timers, messages and effects that are due, and wait for a place.
+    pub backlogs: Vec<Backlog>,
+    /// The requests that this node has received, by module.
+    pub modules: BTreeMap<String, ModuleTraffic>,
+    /// The transfers out of this node that run, and the number of those that wait.
+    pub transfers: Vec<TransferStatus>,
+    pub transfers_waiting: usize,
+    pub transfers_paused: bool,
+}
+
+/// The store of a node, and its disk.
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Disk {
+    pub store_bytes: u64,
+    pub free_bytes: u64,
+    pub size_bytes: u64,
+    /// Whether the node refuses writes for lack of space.
+    pub full: bool,
+}
+
+fn report(state: &AppState) -> Report {
+    let (core, mut handoff) = (&state.core, state.administration.handoff_status());
+    handoff.running.retain(|transfer| transfer.direction == "out");
+    let disk = core.store.space().map(|space| {
+        let (usage, full) = (space.usage(), space.is_full());
+        Disk {
+            store_bytes: usage.used_bytes,
+            free_bytes: usage.free_bytes,
+            size_bytes: usage.disk_bytes,
+            full,
+        }
+    });
+
+    Report {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        http_address: state.address.to_string(),
+        uptime_ms: core.clock.moment().as_millis() as u64,
+        ready: state.is_ready(),
+        secured: state.security.is_required(),
+        certificate_expires_s: certificate_expires_s(state),
+        clock_offset_ms: core.clock_offset_ms(),
+        cpu_seconds: process::cpu_seconds(),
+        memory_bytes: process::resident_bytes(),
+        memory_bytes_max: state.modules.memory_bytes_max,
+        open_files: process::open_files(),
+        open_files_max: open_files::allowed() as u64,
+        disk,
+        disk_state: DiskState::of(core),
+        vnodes_resting: core.resting.all().len(),
+        entries_unreadable: core.entries_unreadable(),
+        entities: core.entity_hooks().map(|hooks| hooks.health.findings()),
+        backlogs: core.backlogs(),
+        modules: state.modules.traffic.by_module(),
+        transfers: handoff.running,
+        transfers_waiting: handoff.waiting.len(),
+        transfers_paused: handoff.paused,
+    }
+}
+
+/// Gives the other members this node's report from now on.
+pub(crate) fn answer_members(state: &web::Data<AppState>) {
+    let weak = Arc::downgrade(&state.clone().into_inner());
+    state.core.calls.answer(NAME, move |_, answer| {
+        let json = weak.upgrade().and_then(|state| serde_json::to_string(&report(&state)).ok());
+        json.and_then(|json| codec::encode(&json).ok()).map(answer);
+    });
+}
+
+pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
+    if let Err(problem) = Query::parse_only(&request, &[]) {
+        return problem.response();
+    }
+
+    let (core, view) = (&state.core, state.core.ring.load_full());
+    let others = view.state().members().map(|(node, _)| node);
+    let others = others.filter(|node| *node != core.id && view.availability(*node) != Availability::Down);
+    let ask = async |node| {
+        let json: String = core.ask_node(node, NAME, &(), REPORT_WITHIN).await.ok()?;
+        Some((view.name(node).to_string(), serde_json::from_str(&json).ok()?))
+    };
+    let links = state.module::<Arc<Replication>>().ok().filter(|links| links.is_used());
+    let (reports, replication) =
+        join(join_all(others.map(&ask)), OptionFuture::from(links.map(|links| links.status()))).await;
+
+    let mut reports: BTreeMap<_, _> = reports.into_iter().flatten().collect();
+    reports.insert(core.name.clone(), report(&state));
+
+    changes::answer(Ok(Overview {
+        cluster: state.administration.cluster_status(),
+        replicas: core.quorum.n_val,
+        now_ms: core.clock.wall_ms(),
+        last_backup: LastBackup::of(&core.metadata.current()),
+        latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
+        reports,
+        replication_findings: replication.iter().flat_map(super::replication::findings::findings).collect(),
+        replication,
+        quarantined: super::quarantine::described(core),
+        blocking: core.blocking_calls(),
+    }))
+}

@@ -1,0 +1,160 @@
+//! Each kind of damage, at each kind of place, in each file of a store, with and without a restart of the machine.
+
+use super::{copy, files_below, id, noise, open};
+use crate::engine::commit_log;
+use crate::engine::disk::{DiskOptions, DiskStore};
+use crate::engine::rescue::JournalRescue;
+use bytes::Bytes;
+use ringwork_core::ids::Boot;
+use ringwork_core::internal::integrity::Integrity;
+use ringwork_core::module::store::{Store, StoreError, Write};
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Cursor;
+use std::path::Path;
+
+const PARTITIONS: [u16; 2] = [1, 2];
+const KEYS: u32 = 24;
+const SECTOR_BYTES: usize = 512;
+
+/// Each round of writes changes fewer keys. The first two are in tables, and the others in a journal each.
+const ROUNDS: [u32; 4] = [1, 2, 5, 7];
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Flipped(usize),
+    Zeroed(usize),
+    Cut(usize),
+    Missing,
+}
+
+fn value(key: u32, round: u32) -> Option<Bytes> {
+    (round == 1 || !key.is_multiple_of(3)).then(|| noise(key * 10 + round).slice(..700))
+}
+
+fn latest(key: u32) -> Option<Bytes> {
+    value(key, ROUNDS.into_iter().rfind(|round| key.is_multiple_of(*round)).unwrap())
+}
+
+fn fill(directory: &Path) {
+    let store = open(directory, false).unwrap();
+    for round in ROUNDS {
+        for (partition, key) in
+            (0..KEYS).step_by(round as usize).flat_map(|key| PARTITIONS.map(|it| (it, key)))
+        {
+            let tree = store.open(&id(partition)).unwrap().slot;
+            let write = Write { tree, key: key.to_be_bytes().to_vec().into(), value: value(key, round) };
+            store.commit(&mut vec![write]).unwrap();
+        }
+        match round {
+            1 | 2 => PARTITIONS.into_iter().for_each(|partition| store.flush(&id(partition))),
+            5 => store.writer().begin_journal().unwrap(),
+            _ => store.sync().unwrap(),
+        }
+    }
+    drop(store);
+
+    // Without the zeros behind their records, the journals are quick to copy.
+    for path in files_below(directory).into_iter().filter(|path| is_journal(path)) {
+        let mut end = 0;
+        commit_log::read(fs::File::open(&path).unwrap(), None, &mut |found| end = found.range.end).unwrap();
+        fs::File::options().write(true).open(path).unwrap().set_len(end).unwrap();
+    }
+}
+
+fn is_journal(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == commit_log::EXTENSION)
+}
+
+fn damages_of(path: &Path, content: &[u8]) -> Vec<Damage> {
+    let mut places = BTreeSet::from([0, content.len() / 2, content.len() - 1]);
+    if is_journal(path) {
+        let mut borders = Vec::new();
+        commit_log::read(Cursor::new(content), None, &mut |found| borders.push(found.range.start as usize))
+            .unwrap();
+        places.extend([1, borders.len() / 2, borders.len() - 1].map(|record| borders[record]));
+    } else if content.len() > 8 * SECTOR_BYTES {
+        places.extend([4096, content.len() - SECTOR_BYTES]);
+    }
+
+    let at = |place| [Damage::Flipped(place), Damage::Zeroed(place), Damage::Cut(place)];
+    places.into_iter().flat_map(at).chain([Damage::Missing]).collect()
+}
+
+fn apply(path: &Path, damage: Damage) {
+    let mut content = fs::read(path).unwrap();
+    match damage {
+        Damage::Flipped(at) => content[at] ^= 0x10,
+        Damage::Zeroed(at) => content.iter_mut().skip(at).take(SECTOR_BYTES).for_each(|byte| *byte = 0),
+        Damage::Cut(at) => content.truncate(at),
+        Damage::Missing => return fs::remove_file(path).unwrap(),
+    }
+    fs::write(path, content).unwrap();
+}
+
+/// Opens the store as a member of a cluster does. Returns whether it knows of any damage.
+fn check(directory: &Path, is_reboot: bool, what: &str) -> bool {
+    let options = DiskOptions { directory: directory.join("store"), cache_bytes: 1 << 20 };
+    JournalRescue::prepare(&options.directory, is_reboot.then_some(Boot(2)), true).unwrap();
+    let store = DiskStore::open_damaged(&options, true, u64::MAX, |_| Ok::<_, StoreError>(()));
+    let store = store.unwrap_or_else(|error| panic!("{what}: {error}"));
+    let (has_lost_commits, damaged) = (store.lost_commits().is_some(), store.damaged());
+
+    for partition in PARTITIONS.into_iter().filter(|_| !has_lost_commits) {
+        let is_damaged = damaged.contains_key(&id(partition));
+        let tree = store.open(&id(partition)).unwrap().tree;
+        for key in 0..KEYS {
+            let read = tree.get(&key.to_be_bytes());
+            assert!(read.map_or(is_damaged, |found| found == latest(key)), "{what}: key {key}");
+        }
+
+        store.salvage(&id(partition)).unwrap();
+        for key in 0..KEYS {
+            let found = tree.get(&key.to_be_bytes()).unwrap();
+            assert!(found == latest(key) || is_damaged && found.is_none(), "{what}: saved key {key}");
+        }
+    }
+
+    damaged.keys().for_each(|keyspace| store.salvage(keyspace).unwrap());
+    drop(store);
+    open(directory, true).unwrap_or_else(|error| panic!("{what}: the next start: {error}"));
+
+    let knows = has_lost_commits || !damaged.is_empty();
+    assert!(!knows || directory.join("store.damaged").exists(), "{what}: nothing is kept");
+    knows
+}
+
+/// Returns the kinds of files in which damage was found.
+fn sweep(is_reboot: bool) -> BTreeSet<&'static str> {
+    let whole = tempfile::tempdir().unwrap();
+    fill(whole.path());
+    let files = files_below(whole.path());
+    assert_eq!(files.iter().filter(|path| is_journal(path)).count(), 2);
+
+    let mut noticed = BTreeSet::new();
+    for path in files.iter().filter(|path| !path.starts_with(whole.path().join("store/keyspaces/1"))) {
+        let (name, content) = (path.strip_prefix(whole.path()).unwrap(), fs::read(path).unwrap());
+        for damage in if content.is_empty() { Vec::new() } else { damages_of(path, &content) } {
+            let directory = tempfile::tempdir().unwrap();
+            copy(whole.path(), directory.path());
+            apply(&directory.path().join(name), damage);
+
+            let what = format!("{} {damage:?}", name.display());
+            if check(directory.path(), is_reboot, &what) {
+                let kinds = ["0.wal", "1.wal", "tables/", "current", "2/v"];
+                noticed.insert(kinds.into_iter().find(|kind| what.contains(kind)).unwrap_or("other"));
+            }
+        }
+    }
+    noticed
+}
+
+#[test]
+fn after_a_kill() {
+    assert_eq!(sweep(false), ["0.wal", "1.wal", "tables/", "current", "2/v"].into());
+}
+
+#[test]
+fn after_a_reboot() {
+    assert_eq!(sweep(true), ["0.wal", "1.wal", "tables/", "current", "2/v"].into());
+}

@@ -1,0 +1,359 @@
+//! Opens the files of a store in two steps. [`Recovery::read`] finds out what is there and what is damaged, and changes
+//! no data. If the caller accepts that, [`Recovery::finish`] sets the damaged files aside and goes on with the rest.
+
+use super::buffer::Buffer;
+use super::catalog::{Catalog, DiskTree, NAMES, Name, Needed};
+use super::commit_log::{self, Found, Journal};
+use super::disk::{DiskOptions, way_out};
+use super::format::{self, Format};
+use super::kept;
+use super::keyspace::{DiskKeyspace, Health, Signals};
+use super::pace::Pace;
+use super::replay::{self, Expectation, Survey};
+use super::verify::{Fault, Source};
+use super::writer::{Opened, Writer};
+use lsm_tree::AbstractTree;
+use ringwork_core::module::store::{KeyspaceId, StoreError};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// What a start finds under the number of one keyspace.
+#[derive(Default)]
+struct Trace {
+    slot: usize,
+    has_directory: bool,
+    tree: Option<Arc<DiskTree>>,
+    /// The last commit in its tables.
+    flushed: Option<u64>,
+    buffer: Buffer,
+    removals: u64,
+    /// Why its directory cannot be opened, or lacks what it must have.
+    lost: Option<String>,
+    /// Why some of its rows cannot be read.
+    damage: Option<String>,
+}
+
+pub(super) struct Recovery {
+    store: PathBuf,
+    format: Format,
+    catalog: Catalog,
+    names: BTreeMap<u64, Name>,
+    traces: BTreeMap<u64, Trace>,
+    pace: Pace,
+    /// A keyspace number that no record and no directory has.
+    free_number: u64,
+    has_unknown_record: bool,
+}
+
+fn broken(path: &Path) -> impl Fn(io::Error) -> StoreError {
+    move |error| StoreError::Broken(format!("{}: {error}", path.display()))
+}
+
+impl Recovery {
+    /// With `expected`, this node has kept data in the store.
+    pub(super) fn read(
+        options: &DiskOptions,
+        lock: File,
+        format: Format,
+        expected: bool,
+    ) -> Result<(Self, Survey), StoreError> {
+        let store = options.directory.clone();
+        let (names, traces, pace) = Default::default();
+        let catalog = Catalog::new(options, lock);
+        let mut recovery =
+            Self { store, format, catalog, names, traces, pace, free_number: 1, has_unknown_record: false };
+        if format == Format::Second {
+            recovery.names = recovery.catalog.earlier_names().map_err(|fault| recovery.refusal(fault))?;
+        }
+        recovery.open_trees()?;
+
+        let store = recovery.store.clone();
+        let expectation = Expectation {
+            format,
+            has_records: expected && format != Format::Second,
+            // `rescue` has cut what a power loss can have left.
+            may_have_lost_power: false,
+            flushed: recovery.traces.values().filter_map(|trace| trace.flushed).max().unwrap_or(0),
+        };
+        let mut apply = |journal, record: Found<'_>| recovery.apply(journal, &record);
+        let unreadable = |error: ringwork_platform::files::FileError| StoreError::Broken(error.to_string());
+        let survey = replay::survey(&store, expectation, &mut apply).map_err(unreadable)?;
+        if survey.loss.is_some() {
+            // These records may have the last copy of a write.
+            survey.read_rest(format, &mut apply).map_err(unreadable)?;
+            recovery.find_lost_names();
+        }
+
+        if recovery.has_unknown_record {
+            let what = format!("a journal in {} has a record of an unknown format", store.display());
+            return Err(recovery.refusal(Fault::Damaged(what)));
+        }
+        recovery.compare_names(survey.loss.is_some());
+        Ok((recovery, survey))
+    }
+
+    fn refusal(&self, fault: Fault) -> StoreError {
+        match fault {
+            Fault::Damaged(what) => StoreError::Damaged(format!("{what}. {}", way_out(&self.store))),
+            Fault::Other(error) => error,
+        }
+    }
+
+    fn trace(&mut self, number: u64) -> &mut Trace {
+        self.free_number = self.free_number.max(number.saturating_add(1));
+        let slot = self.traces.len();
+        self.traces.entry(number).or_insert_with(|| Trace { slot, ..Trace::default() })
+    }
+
+    fn open_trees(&mut self) -> Result<(), StoreError> {
+        let mut numbers = self.catalog.numbers().map_err(broken(&self.catalog.directory))?;
+        numbers.sort_unstable();
+
+        for number in numbers {
+            let opened = self.catalog.open(number);
+            let trace = self.trace(number);
+            trace.has_directory = true;
+            match opened {
+                Ok(tree) => {
+                    (trace.flushed, trace.tree) = (tree.tree.get_highest_persisted_seqno(), Some(tree))
+                }
+                Err(Fault::Damaged(cause)) => trace.lost = Some(cause),
+                Err(Fault::Other(error)) => return Err(error),
+            }
+        }
+
+        // An earlier release has left trees without any version, too.
+        for (number, name) in &mut self.names {
+            if self.traces.get(number).is_some_and(|trace| trace.tree.is_some()) {
+                name.needed = Needed::Version(0);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, journal: u64, record: &Found<'_>) {
+        let known = record.rows(&mut |number, row| {
+            if number == NAMES {
+                return self.apply_name(row);
+            }
+
+            // A merge can drop the latest rows, so a keyspace may get commits again. It then gets all later ones, too.
+            let trace = self.trace(number);
+            if trace.flushed >= Some(record.sequence) {
+                return;
+            }
+            if trace.buffer.push(row) {
+                trace.buffer.sort(trace.buffer.unsorted_rows());
+            }
+            trace.removals += u64::from(row.1.is_none());
+            let slot = trace.slot;
+            self.pace.add(slot, row, journal);
+        });
+        self.has_unknown_record |= known.is_none();
+    }
+
+    fn apply_name(&mut self, (key, value): super::buffer::Row<'_>) {
+        match (key.try_into().map(u64::from_be_bytes), value.map(Name::decode)) {
+            (Ok(number), Some(Some(name))) => _ = self.names.insert(number, name),
+            (Ok(number), None) => {
+                self.names.remove(&number);
+                self.trace(number).buffer = Buffer::default();
+            }
+            _ => self.has_unknown_record = true,
+        }
+    }
+
+    /// After a loss of commits, the copy of a name counts, too. Of two keyspaces with one name, the later one stays.
+    fn find_lost_names(&mut self) {
+        for (number, _) in self.traces.iter().filter(|(_, trace)| trace.has_directory) {
+            let text = self.catalog.copied_name(*number).filter(|text| KeyspaceId::parse(text).is_some());
+            if let Some(text) = text {
+                self.names.entry(*number).or_insert(Name { text, needed: Needed::Version(0) });
+            }
+        }
+
+        let latest =
+            BTreeMap::from_iter(self.names.iter().map(|(number, name)| (name.text.clone(), *number)));
+        self.names.retain(|number, name| latest[&name.text] == *number);
+    }
+
+    /// Finds the keyspaces whose directories lack what the list says.
+    fn compare_names(&mut self, has_lost_commits: bool) {
+        for (number, name) in self.names.clone() {
+            let path = self.catalog.path(number);
+            let trace = self.trace(number);
+            let version = trace.tree.as_ref().map(|tree| tree.tree.current_version().id());
+
+            let lost = match (name.needed, version) {
+                (Needed::Lost, _) => Some("is damaged, as an earlier run has found"),
+                (Needed::Version(needed), Some(found)) => {
+                    (found < needed).then_some("is damaged: it has an older list of tables than it had")
+                }
+                // The journals have all rows, so this is a creation that was interrupted.
+                (Needed::Version(0), None) if !(has_lost_commits && trace.has_directory) => None,
+                (Needed::Version(_), None) => Some("is missing"),
+                (Needed::Unknown, _) => None,
+            };
+            let cause = trace.lost.take();
+            trace.lost = lost.map(|what| cause.unwrap_or_else(|| format!("{} {what}", path.display())));
+        }
+    }
+
+    /// Reads the node's own tables, and of the others the smallest, up to `bytes_max`. Returns whether that were all.
+    pub(super) fn verify_tables(&mut self, bytes_max: u64) -> Result<bool, StoreError> {
+        let node = KeyspaceId::Node.to_string();
+        let mut tables = Vec::new();
+        for (number, name) in &self.names {
+            let tree = self.traces[number].tree.iter().filter(|_| self.traces[number].lost.is_none());
+            tables
+                .extend(tree.flat_map(|tree| tree.files()).map(|table| (name.text != node, table, *number)));
+        }
+        tables.sort();
+
+        let mut bytes = 0u64;
+        for (may_wait, table, number) in tables {
+            bytes = bytes.saturating_add(table.bytes);
+            if may_wait && bytes > bytes_max {
+                return Ok(false);
+            }
+            match table.check(Source::Cache, &mut |_| true) {
+                Ok(()) => {}
+                Err(Fault::Damaged(cause)) => {
+                    let Trace { tree, lost, damage, .. } = self.trace(number);
+                    let is_misled = tree.as_ref().is_some_and(|tree| tree.is_misled_by(&table));
+                    if is_misled { lost } else { damage }.get_or_insert(cause);
+                }
+                Err(Fault::Other(error)) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    /// The damaged keyspaces, each with the cause.
+    pub(super) fn damaged(&self) -> BTreeMap<KeyspaceId, String> {
+        let of = |(number, name): (&u64, &Name)| {
+            let Trace { lost, damage, .. } = &self.traces[number];
+            Some((KeyspaceId::parse(&name.text)?, lost.clone().or_else(|| damage.clone())?))
+        };
+        self.names.iter().filter_map(of).collect()
+    }
+
+    /// The keyspaces that an earlier release has left without a directory, each with the error if it is needed.
+    pub(super) fn missing(&self) -> Vec<(KeyspaceId, StoreError)> {
+        let of = |(number, name): (&u64, &Name)| {
+            let what = format!("{} is missing", self.catalog.path(*number).join("current").display());
+            Some((KeyspaceId::parse(&name.text)?, self.refusal(Fault::Damaged(what))))
+        };
+        self.names.iter().filter(|(_, name)| name.needed == Needed::Unknown).filter_map(of).collect()
+    }
+
+    pub(super) fn finish(mut self, survey: Survey) -> Result<Writer, StoreError> {
+        let store = self.store.clone();
+        let salt = self.format.salt().map_or_else(format::new_salt, Ok).map_err(broken(&store))?;
+        let unused = self.keep_damaged_files(&survey).map_err(broken(&store))?;
+        let (oldest_journal, journal) = self.continue_journal(&survey).map_err(broken(&store))?;
+
+        let Self { format, catalog, mut names, traces, mut pace, free_number, .. } = self;
+        let unknown = BTreeMap::from_iter(names.extract_if(.., |_, name| name.needed == Needed::Unknown));
+        let signals = Arc::new(Signals::after(survey.last_sequence));
+        let mut keyspaces = vec![None; traces.len()];
+        for (number, Trace { slot, tree, buffer, removals, lost, damage, .. }) in traces {
+            let Some(name) = names.remove(&number) else {
+                pace.forget(slot);
+                continue;
+            };
+            if tree.is_some() {
+                catalog.copy_name(number, &name.text).map_err(broken(&store))?;
+            }
+
+            let health = Health::new(&signals, lost.is_some());
+            lost.or(damage).into_iter().for_each(|cause| health.note_damage(cause));
+            let keyspace = DiskKeyspace::new(name.text, number, slot, tree, buffer, health);
+            keyspace.removals.store(removals, std::sync::atomic::Ordering::Relaxed);
+            keyspaces[slot] = Some(Arc::new(keyspace));
+        }
+
+        let opened =
+            Opened { catalog, salt, signals, keyspaces, unknown, pace, free_number, oldest_journal, journal };
+        let writer = Writer::new(&store, opened)?;
+        writer.write_names()?;
+        if survey.loss.is_some() {
+            writer.write_buffers_again()?;
+        }
+        writer.sync()?;
+        writer.remove_flushed_journals()?;
+
+        // From here on the journals say all that these files did.
+        let clean_up = || {
+            if format.salt().is_none() {
+                format::write_current(&store, salt)?;
+            }
+            survey.obsolete.iter().try_for_each(fs::remove_file)?;
+            let earlier_names = Some(writer.catalog.path(NAMES)).filter(|path| path.exists());
+            unused.into_iter().chain(earlier_names).try_for_each(fs::remove_dir_all)?;
+            File::open(&writer.catalog.directory)?.sync_all()
+        };
+        clean_up().map_err(broken(&store))?;
+        Ok(writer)
+    }
+
+    /// Returns the directories that are no longer used.
+    fn keep_damaged_files(&mut self, survey: &Survey) -> io::Result<Vec<PathBuf>> {
+        let mut unused = Vec::new();
+        let mut nameless = Vec::new();
+        for (number, trace) in self.traces.iter_mut().filter(|(_, trace)| trace.has_directory) {
+            let path = self.catalog.path(*number);
+            match (self.names.get(number), &trace.lost) {
+                (Some(_), None) if trace.tree.is_some() => continue,
+                (Some(name), Some(cause)) => {
+                    _ = kept::keep(&self.store, &name.text, cause, std::slice::from_ref(&path))?
+                }
+                (None, _) => nameless.push(path.clone()),
+                (Some(_), None) => {}
+            }
+            trace.tree = None;
+            unused.push(path);
+        }
+        for (number, name) in &self.names {
+            if let Trace { has_directory: false, lost: Some(cause), .. } = &self.traces[number] {
+                kept::keep(&self.store, &name.text, cause, &[])?;
+            }
+        }
+
+        if let Some(cause) = &survey.loss {
+            nameless.extend(survey.journals.iter().map(|journal| journal.path.clone()));
+            kept::keep(&self.store, "journals", cause, &nameless)?;
+        }
+        if self.format == Format::Damaged {
+            let path = self.store.join("version");
+            kept::keep(&self.store, "version", &format!("{} is damaged", path.display()), &[path])?;
+        }
+        Ok(unused)
+    }
+
+    /// Returns the number of the oldest journal, and the one for the next commit.
+    fn continue_journal(&self, survey: &Survey) -> io::Result<(u64, Journal)> {
+        let journals = &survey.journals;
+        if survey.loss.is_some() {
+            // The damaged ones stay until a new one has their rows. Until then each start finds the same.
+            let next = journals.last().map_or(survey.oldest, |last| last.number + 1);
+            return Ok((survey.oldest, Journal::open(&self.store, next, 0)?));
+        }
+
+        // A journal is created before the previous one ends, so that one may be incomplete or not synced, too.
+        let last_used = journals.iter().rposition(|journal| journal.bytes > 0).unwrap_or(0);
+        let mut newest = None;
+        for journal in &journals[last_used..] {
+            commit_log::write_again(&self.store, journal.number, journal.synced_bytes..journal.bytes)?;
+            newest = Some(Journal::open(&self.store, journal.number, journal.bytes)?);
+        }
+        let newest = newest.map_or_else(|| Journal::open(&self.store, survey.oldest, 0), Ok)?;
+        if !survey.is_oldest_noted {
+            commit_log::note_oldest(&self.store, survey.oldest)?;
+        }
+        Ok((survey.oldest, newest))
+    }
+}

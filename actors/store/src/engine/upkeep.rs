@@ -1,0 +1,367 @@
+//! Gives disk space and memory back while nothing is written. Otherwise only new writes cause flushes and
+//! merges, so deleted data and full buffers would stay for ever. This module decides when a keyspace is flushed or
+//! rewritten for that reason. It also watches how much of the disk is free.
+
+use super::disk::store_error;
+use super::keyspace::DiskKeyspace;
+use super::workers::flush_each;
+use super::writer::Writer;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use lsm_tree::AbstractTree;
+use ringwork_core::module::store::{Space, StoreError, Tree, Usage};
+use ringwork_platform::locks::locked;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// The time between two rounds. What has not changed in that time counts as quiet.
+const ROUND_EVERY: Duration = Duration::from_secs(5);
+/// An idle node also commits now and then.
+const QUIET_COMMITS_MAX: u64 = 20;
+/// Less is not worth the small tables that flushing it would leave.
+const FLUSHED_BYTES_MIN: u64 = 2 * 1024 * 1024;
+/// A smaller keyspace is not rewritten by itself.
+const REWRITTEN_BYTES_MIN: u64 = 256 * 1024;
+/// A keyspace is rewritten once one of so many rows is a removal. That bounds the cost for each removal.
+const ROWS_FOR_A_REMOVAL: u64 = 10;
+/// A few removals can hide much data, so once a day any number is enough.
+const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
+/// The rounds until a keyspace is rewritten again, and until all are flushed again.
+const ROUNDS_AFTER_REWRITE: u64 = 12;
+const ROUNDS_AFTER_FLUSH: u64 = 4;
+/// Everything is flushed at least once an hour.
+const ROUNDS_IN_AN_HOUR: u64 = 3600 / ROUND_EVERY.as_secs();
+
+/// The thread, and what it shares with the store. The thread ends when this is dropped.
+pub(super) struct Upkeep {
+    shared: Arc<Shared>,
+    /// Wakes the thread. Dropping it ends the thread.
+    wake: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    writer: Arc<Writer>,
+    directory: PathBuf,
+    usage: Mutex<Usage>,
+    free_bytes_min: AtomicU64,
+    is_full: AtomicBool,
+    rounds_between_flushes: AtomicU64,
+}
+
+/// Whether rewriting a keyspace is worth it.
+fn is_due(removals: u64, rows: u64, bytes: u64, is_daily: bool) -> bool {
+    removals > 0 && bytes >= REWRITTEN_BYTES_MIN && (is_daily || removals * ROWS_FOR_A_REMOVAL >= rows)
+}
+
+impl Upkeep {
+    pub(super) fn start(writer: Arc<Writer>, directory: &Path) -> std::io::Result<Self> {
+        let (usage, free_bytes_min, is_full) = Default::default();
+        let (directory, rounds_between_flushes) = (directory.to_owned(), ROUNDS_IN_AN_HOUR.into());
+        let shared =
+            Arc::new(Shared { writer, directory, usage, free_bytes_min, is_full, rounds_between_flushes });
+        shared.measure_store();
+        shared.measure_disk();
+
+        let (wake, woken) = bounded(1);
+        let (seqno, removals, number, rewritten_in, flushes_from) = Default::default();
+        let rounds =
+            Rounds { shared: shared.clone(), woken, seqno, removals, number, rewritten_in, flushes_from };
+        let thread = std::thread::Builder::new().name("ringwork-upkeep".to_owned()).spawn(|| rounds.run())?;
+        Ok(Self { shared, wake: Some(wake), thread: Some(thread) })
+    }
+
+    /// Shortens the longest time for which a row stays only in a journal.
+    pub(super) fn flush_every(&self, time: Duration) {
+        let rounds = time.as_secs() / ROUND_EVERY.as_secs();
+        self.shared.rounds_between_flushes.fetch_min(rounds.max(1), Ordering::Relaxed);
+    }
+
+    /// To be called every second.
+    pub(super) fn measure_disk(&self) {
+        self.shared.measure_disk();
+    }
+
+    /// Flushes all buffers, so that the next start does not read their rows into memory again.
+    pub(super) fn flush_before_closing(&self) {
+        let writer = &self.shared.writer;
+        let flush_all = || {
+            writer.begin_journal()?;
+            flush_each(&writer.keyspaces(), |keyspace| writer.flush(keyspace))?;
+            writer.remove_flushed_journals()
+        };
+        if self.shared.holds_much()
+            && let Err(error) = flush_all()
+        {
+            tracing::warn!(%error, "cannot flush the store; the next start reads its journals");
+        }
+    }
+}
+
+impl Space for Upkeep {
+    fn usage(&self) -> Usage {
+        *locked(&self.shared.usage)
+    }
+
+    fn is_full(&self) -> bool {
+        self.shared.is_full.load(Ordering::Relaxed)
+    }
+
+    fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64) {
+        self.shared.free_bytes_min.store(free_bytes_min, Ordering::Relaxed);
+        self.shared.writer.state().pace.limit(unflushed_bytes_max);
+        self.shared.measure_disk();
+    }
+
+    fn compact(&self) {
+        locked(&self.shared.usage).compactions.0 += 1;
+        self.wake.iter().for_each(|wake| _ = wake.try_send(()));
+    }
+}
+
+impl Drop for Upkeep {
+    fn drop(&mut self) {
+        self.wake = None;
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Shared {
+    fn holds_much(&self) -> bool {
+        let unflushed_bytes = self.writer.state().pace.total_bytes();
+        unflushed_bytes.max(self.writer.journal_bytes()) >= FLUSHED_BYTES_MIN
+    }
+
+    fn measure_store(&self) {
+        // A journal is created with its full length, and takes only the blocks that are written.
+        let journals =
+            super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
+        let tables: u64 =
+            self.writer.keyspaces().iter().map(|keyspace| keyspace.figure(AbstractTree::disk_space)).sum();
+        let used_bytes = tables + journals.map(|file| file.blocks() * 512).sum::<u64>();
+        locked(&self.usage).used_bytes = used_bytes;
+    }
+
+    fn measure_disk(&self) {
+        let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return };
+        let (free_bytes, disk_bytes) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
+        let mut usage = locked(&self.usage);
+        (usage.free_bytes, usage.disk_bytes, usage.free_bytes_min) = (free_bytes, disk_bytes, free_bytes_min);
+
+        let is_full = free_bytes < free_bytes_min;
+        match (self.is_full.swap(is_full, Ordering::Relaxed), is_full) {
+            (false, true) => tracing::error!(
+                free_bytes,
+                free_bytes_min,
+                "the disk is nearly full; this node takes only reads and deletes until there is room"
+            ),
+            (true, false) => tracing::info!(free_bytes, "the disk has room again; this node takes writes"),
+            _ => {}
+        }
+    }
+}
+
+/// The state of the thread.
+struct Rounds {
+    shared: Arc<Shared>,
+    woken: Receiver<()>,
+    /// The last commit, and the removals of each slot, in the last round.
+    seqno: u64,
+    removals: BTreeMap<usize, u64>,
+    number: u64,
+    /// The round in which each keyspace was last rewritten, if that was a short time ago.
+    rewritten_in: BTreeMap<usize, u64>,
+    /// The first round that may flush all keyspaces.
+    flushes_from: u64,
+}
+
+impl Rounds {
+    fn run(mut self) {
+        while self.woken.recv_timeout(ROUND_EVERY) != Err(RecvTimeoutError::Disconnected) {
+            // Writers get the same errors and report them. On some kinds of damage the engine panics.
+            match catch_unwind(AssertUnwindSafe(|| self.round())) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::warn!(%error, "cannot free the space of deleted data"),
+                Err(_) => tracing::error!("the engine panicked while freeing the space of deleted data"),
+            }
+        }
+    }
+
+    fn is_closing(&self) -> bool {
+        self.woken.try_recv().is_err_and(|error| error.is_disconnected())
+    }
+
+    fn round(&mut self) -> Result<(), StoreError> {
+        self.number += 1;
+        let writer = self.shared.writer.clone();
+        let (asked, done) = locked(&self.shared.usage).compactions;
+        let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
+
+        // On a full disk, the small ones make room for the large ones.
+        let mut due = if asked > done { writer.keyspaces() } else { self.due() };
+        due.sort_by_cached_key(|keyspace| keyspace.figure(AbstractTree::disk_space));
+        let mut needed_bytes = 0;
+        for (at, keyspace) in due.iter().enumerate() {
+            locked(&self.shared.usage).keyspaces_left = (due.len() - at) as u64;
+            if self.is_closing() {
+                return Ok(());
+            }
+            self.rewritten_in.insert(keyspace.slot, self.number);
+
+            // The new tables exist beside the old ones for a moment, and a full disk would stop the node.
+            self.shared.measure_disk();
+            let (bytes, free_bytes) =
+                (keyspace.figure(AbstractTree::disk_space), locked(&self.shared.usage).free_bytes);
+            if bytes <= free_bytes {
+                self.rewrite(keyspace)?;
+            } else {
+                needed_bytes = needed_bytes.max(bytes);
+            }
+        }
+        if needed_bytes > 0 {
+            tracing::warn!(needed_bytes, "the disk has too little room to free the space of deleted data");
+        }
+        if asked > done {
+            locked(&self.shared.usage).needed_bytes = needed_bytes;
+        }
+
+        let is_time = self.number.is_multiple_of(self.shared.rounds_between_flushes.load(Ordering::Relaxed));
+        let is_time = is_time && writer.state().pace.total_bytes() > 0;
+        if is_time || is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
+            self.flushes_from = self.number + ROUNDS_AFTER_FLUSH;
+            writer.begin_journal()?;
+            for keyspace in writer.keyspaces().iter().take_while(|_| !self.is_closing()) {
+                writer.flush(keyspace)?;
+            }
+        }
+
+        writer.remove_flushed_journals()?;
+        self.shared.measure_store();
+        self.seqno = writer.last_sequence();
+        let mut usage = locked(&self.shared.usage);
+        (usage.compactions.1, usage.keyspaces_left) = (asked, 0);
+        Ok(())
+    }
+
+    /// The keyspaces with enough removals, and with none since the last round.
+    fn due(&mut self) -> Vec<Arc<DiskKeyspace>> {
+        let mut all = self.shared.writer.keyspaces();
+        let now =
+            all.iter().map(|keyspace| (keyspace.slot, keyspace.removals.load(Ordering::Relaxed))).collect();
+        let before = std::mem::replace(&mut self.removals, now);
+
+        self.rewritten_in.retain(|_, round| self.number < *round + ROUNDS_AFTER_REWRITE);
+        all.retain(|keyspace| !self.rewritten_in.contains_key(&keyspace.slot));
+        all.retain(|keyspace| {
+            let counted = self.removals.get(&keyspace.slot);
+            // The tables also know the removals of earlier runs.
+            let removals = keyspace.figure(AbstractTree::tombstone_count).max(counted.copied().unwrap_or(0));
+            let (rows, table_bytes) = keyspace.estimate();
+            let bytes = table_bytes + self.shared.writer.state().pace.bytes_of(keyspace.slot);
+
+            let is_daily = self.number.is_multiple_of(ROUNDS_IN_A_DAY);
+            let is_quiet = counted == before.get(&keyspace.slot) || is_daily;
+            is_quiet && is_due(removals, rows, bytes, is_daily)
+        });
+        all
+    }
+
+    fn rewrite(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
+        keyspace.removals.store(0, Ordering::Relaxed);
+        self.shared.writer.flush(keyspace)?;
+
+        keyspace.is_rewritten.store(true, Ordering::Relaxed);
+        let rewritten = keyspace.rewrite();
+        keyspace.is_rewritten.store(false, Ordering::Relaxed);
+        self.shared.writer.merge_later(keyspace.slot);
+        rewritten.map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::disk::{DiskOptions, DiskStore};
+    use super::*;
+    use bytes::Bytes;
+    use ringwork_core::ids::{Generation, Partition};
+    use ringwork_core::module::store::{KeyspaceId, Store, Write};
+
+    #[test]
+    fn few_removals_wait_for_a_day() {
+        assert!(is_due(100, 1000, 1 << 20, false) && !is_due(99, 1000, 1 << 20, false));
+        assert!(is_due(1, 1000, 1 << 20, true) && !is_due(0, 1000, 1 << 20, true));
+        assert!(!is_due(100, 100, 1000, true), "too small");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_full_disk_reports_the_room_it_needs() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        let opened = store.open(&KeyspaceId::Node).unwrap();
+        store
+            .commit(&mut vec![Write { tree: opened.slot, key: "key".into(), value: Some("value".into()) }])
+            .unwrap();
+        store.flush(&KeyspaceId::Node);
+
+        // That file system never has free space.
+        for (disk, needed_bytes) in [(Path::new("/proc"), opened.tree.estimate().1), (directory.path(), 0)] {
+            let upkeep = Upkeep::start(store.writer().clone(), disk).unwrap();
+            upkeep.compact();
+
+            let (_sender, never) = bounded::<()>(0);
+            let is_done = |_| {
+                never.recv_timeout(Duration::from_millis(5)).is_err() && upkeep.usage().compactions == (1, 1)
+            };
+            assert!((0..20_000).any(is_done));
+            assert_eq!(upkeep.usage().needed_bytes, needed_bytes);
+        }
+    }
+
+    fn table_bytes(directory: &Path) -> u64 {
+        let size = |entry: std::fs::DirEntry| match entry.metadata() {
+            Ok(found) if found.is_dir() => table_bytes(&entry.path()),
+            found => found.map_or(0, |found| found.len()),
+        };
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(size).sum()
+    }
+
+    #[test]
+    fn removed_rows_leave_the_disk_without_further_writes() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        store.open(&KeyspaceId::Node).unwrap();
+        let id =
+            KeyspaceId::Vnode { service: "t".into(), partition: Partition(0), generation: Generation(0) };
+        let opened = store.open(&id).unwrap();
+        let write = |number: u8, value: Option<Bytes>| {
+            store.commit(&mut vec![Write { tree: opened.slot, key: vec![number].into(), value }]).unwrap();
+        };
+
+        let mut noise = vec![0; 100_000];
+        for number in 0..40 {
+            getrandom::fill(&mut noise).unwrap();
+            write(number, Some(noise.clone().into()));
+        }
+        store.flush(&id);
+        let keyspaces = directory.path().join("keyspaces");
+        assert!(table_bytes(&keyspaces) > 4_000_000);
+
+        (1..40).for_each(|number| write(number, None));
+        let (_sender, never) = bounded::<()>(0);
+        let is_freed =
+            |_| never.recv_timeout(Duration::from_millis(100)).is_err() && table_bytes(&keyspaces) < 400_000;
+        assert!((0..1200).any(is_freed));
+        assert!(opened.tree.get(&[0]).unwrap().is_some() && opened.tree.get(&[1]).unwrap().is_none());
+    }
+}
