@@ -17,8 +17,8 @@ if [ $# -eq 0 ]; then
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork --example two_modules
-  scripts/replication-drill.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
-  scripts/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
+  tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
+  tests/drills/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
   tests/clients/node --install
   tests/clients/node
   tests/clients/nginx

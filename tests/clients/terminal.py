@@ -2,46 +2,17 @@
 
 import json
 import os
-import random
 import select
-import socket
-import subprocess
 import sys
-import tempfile
 import termios
 import threading
 import time
-from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pyte
 
-PROGRAM = sys.argv[1]
-cleanup = ExitStack()
-
-
-def spawn(*words, **options):
-    process = cleanup.enter_context(subprocess.Popen([PROGRAM, *words], **options))
-    cleanup.callback(process.kill)
-    return process
-
-
-def free_address():
-    while True:
-        with socket.socket() as listener, suppress(OSError):
-            listener.bind(("127.0.0.1", random.randrange(20_000, 28_000)))
-            return f"127.0.0.1:{listener.getsockname()[1]}"
-
-
-class Node:
-    def __init__(self, directory, name, *more):
-        http, self.peer = free_address(), free_address()
-        flags = ["--name", name, "--data-dir", f"{directory}/{name}", "--http", http, "--cluster", self.peer]
-        self.process = spawn("start", *flags, "--set", "cluster.ring_size=12", *more, stderr=subprocess.DEVNULL)
-        self.flags = ["--node", f"http://{http}"]
-        self.run("wait", "ready", "--timeout", "60s")
-
-    def run(self, *words):
-        return subprocess.check_output([PROGRAM, *words, *self.flags], text=True)
+sys.path.insert(0, str(Path(__file__).parent.parent / "drills"))
+from nodes import Testbed, kill_all, start_cluster
 
 
 class Terminal:
@@ -51,7 +22,7 @@ class Terminal:
         self.outside, inside = os.openpty()
         termios.tcsetwinsize(inside, (rows, columns))
         streams = {"stdin": inside, "stdout": inside, "stderr": inside}
-        self.process = spawn(*words, *node.flags, env=os.environ | {"TERM": "xterm"}, **streams)
+        self.process = node.launch(*words, env=os.environ | {"TERM": "xterm"}, **streams)
 
     def type(self, text):
         os.write(self.outside, text.encode())
@@ -97,7 +68,7 @@ def chat_outlasts_its_node(own, other):
     terminal.wait_for("bob  hello")
     assert "".join(terminal.screen.display).count("hello") == 1
 
-    own.process.kill()
+    own.kill()
     terminal.type("again\n")
     terminal.wait_for("bob  again")
     terminal.type("\x04")
@@ -133,9 +104,7 @@ def chat_reports_an_unsent_line(nodes):
     terminal, interrupted = (Terminal(nodes[0], "chat", "open", "ann", rows=40, columns=200) for _ in range(2))
     terminal.wait_for("again")
     interrupted.wait_for("again")
-    for node in nodes:
-        node.process.kill()
-        node.process.wait()
+    kill_all(nodes)
 
     interrupted.type("hasty\n")
     interrupted.type("\x03")
@@ -147,14 +116,11 @@ def chat_reports_an_unsent_line(nodes):
     assert terminal.process.wait(60) == 1
 
 
-with tempfile.TemporaryDirectory() as directory, cleanup:
-    first = Node(directory, "n1")
-    others = [Node(directory, name, "--join", first.peer) for name in ("n2", "n3")]
-    for command in ("cluster plan", "cluster commit", "wait settled --timeout 120s"):
-        first.run(*command.split())
+with Testbed(sys.argv[1]) as testbed:
+    first, *others = start_cluster(testbed, 3, ["cluster.ring_size=12"], settle_seconds=120)
 
     status_fits(first)
-    rollback_asks(first, f"{directory}/backups")
+    rollback_asks(first, f"{testbed.directory}/backups")
     chat_takes_what_is_typed(first)
     chat_outlasts_its_node(*others)
     chat_reports_an_unsent_line([first, *others])

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Opens and closes streams one after the other at a cluster of three nodes. None may be refused.
 
-    stream-drill.py target/release/ringwork '/chat/users/{}/stream'
-    stream-drill.py target/release/examples/auction '/auctions/{}'
-    stream-drill.py target/release/ledger '/probes/{}/events'
+    tests/drills/stream.py target/release/ringwork '/chat/users/{}/stream'
+    tests/drills/stream.py target/release/examples/auction '/auctions/{}'
+    tests/drills/stream.py target/release/ledger '/probes/{}/events'
 
 `{}` stands for a key. Every second stream follows the same one.
 """
@@ -11,10 +11,10 @@
 import argparse
 import socket
 import struct
-import subprocess
 import sys
-import tempfile
 import time
+
+from nodes import Node, Testbed, form
 
 
 def first_block(port: int, path: str, resets: bool) -> bytes:
@@ -44,20 +44,15 @@ def main() -> int:
     parser.add_argument("--streams", type=int, default=100_000)
     parser.add_argument("--base-port", type=int, default=28_300)
     arguments = parser.parse_args()
-    port = arguments.base_port + 10
+    ports = [arguments.base_port + 10 * number for number in (1, 2, 3)]
 
-    with tempfile.TemporaryDirectory() as directory:
-        options = ["--base-port", str(arguments.base_port), "--data-dir", directory, "--set", "cluster.ring_size=12"]
-        with subprocess.Popen([arguments.program, "dev", *options], stdout=subprocess.PIPE, text=True) as cluster:
-            try:
-                if not any("dashboard" in line for line in cluster.stdout or []):
-                    sys.exit("the cluster has not started")
-                subprocess.run([arguments.program, "wait", "settled", "--node", f"http://127.0.0.1:{port}"], check=True)
-                begun = time.monotonic()
-                refused = visit(port, arguments.path, arguments.streams)
-                seconds = time.monotonic() - begun
-            finally:
-                cluster.terminate()
+    with Testbed(arguments.program) as testbed:
+        addresses = [(f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}") for port in ports]
+        form([Node(testbed, f"n{at + 1}", ["cluster.ring_size=12"], addresses=pair) for at, pair in enumerate(addresses)])
+
+        begun = time.monotonic()
+        refused = visit(ports[0], arguments.path, arguments.streams)
+        seconds = time.monotonic() - begun
 
     print(f"{arguments.streams} streams in {seconds:.0f} s, {len(refused)} refused", *refused[:1])
     return 1 if refused else 0

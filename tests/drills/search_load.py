@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """One node indexes a million documents; then four clients send expensive searches while others send chat messages.
 
-    scripts/search-load.py target/release/ringwork [OPTIONS OF ringwork start]
+    tests/drills/search_load.py target/release/ringwork [OPTIONS OF ringwork start]
 
 Prints the node's largest resident memory, and the latency of sends and of cheap searches with and without the expensive
 ones. Ends with 1 if the node took 512 MB or more to index. Linux only.
@@ -11,16 +11,13 @@ import collections
 import json
 import os
 import random
-import re
 import statistics
 import sys
-import tempfile
 import threading
 import time
-import urllib.error
 from concurrent.futures import ThreadPoolExecutor
 
-from local_nodes import Node, bench, finish, wait_until
+from nodes import JSON, Node, Testbed, bench, cpu_seconds, memory_bytes, require, wait_until
 
 DOCUMENTS, IN_A_REQUEST, WORDS, ROUNDS = 1_000_000, 2000, 50_000, 5
 PHRASES = "+".join(f"%22w{one}+w{other}%22~9" for one in range(1, 21) for other in range(1, 21))
@@ -41,27 +38,26 @@ def documents(first):
     return json.dumps([document(number) for number in range(first, first + IN_A_REQUEST)]).encode()
 
 
-def found(node, parameters):
-    return json.loads(node.ask(f"/solr/books/select?{parameters}"))["response"]["numFound"]
+def search(node, parameters):
+    return node.ask("GET", f"/solr/books/select?{parameters}")
+
+
+def has_all(node):
+    answer = search(node, "q=*:*&rows=0")
+    return answer.ok and answer.json()["response"]["numFound"] == DOCUMENTS
 
 
 def memory_mb(node, kind):
-    with open(f"/proc/{node.process.pid}/status") as status:
-        return int(re.search(rf"{kind}:\s*(\d+)", status.read())[1]) * 1024 / 1e6
-
-
-def cpu_seconds(node):
-    with open(f"/proc/{node.process.pid}/stat") as stat:
-        return sum(map(int, stat.read().rsplit(")")[-1].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+    return memory_bytes(node.process.pid, kind) / 1e6
 
 
 def index(node):
-    finish(node.command("search", "index", "create", "books"))
+    node.run("search", "index", "create", "books")
     bodies = [documents(first) for first in range(0, DOCUMENTS, IN_A_REQUEST)]
     begun = time.monotonic()
     with ThreadPoolExecutor(3) as clients:
-        list(clients.map(lambda body: node.ask("/solr/books/update", body), bodies))
-    wait_until("all documents are found", lambda: found(node, "q=*:*&rows=0") == DOCUMENTS)
+        list(clients.map(lambda body: node.must("POST", "/solr/books/update", body, JSON), bodies))
+    wait_until("all documents are found", lambda: has_all(node))
     took = time.monotonic() - begun
     time.sleep(10)  # index segments are still being merged
     most = memory_mb(node, "VmHWM")
@@ -74,7 +70,7 @@ def latencies_ms(node):
     sends, searches = bench([node], "--rate", 300)["send"], []
     for word in range(9000, 9100):
         begun = time.monotonic()
-        found(node, f"q=w{word}")
+        require("response" in node.json(f"/solr/books/select?q=w{word}"), "a cheap search has no result")
         searches.append((time.monotonic() - begun) * 1000)
     return sends["p50_us"] / 1000, sends["p99_us"] / 1000, statistics.median(searches)
 
@@ -84,11 +80,9 @@ def beside_expensive(node, what, parameters):
 
     def client():
         while not over.is_set():
-            try:
-                found(node, parameters)
-                ended[200] += 1
-            except urllib.error.HTTPError as error:
-                ended[error.code] += 1
+            answer = search(node, parameters)
+            require(answer.arrived and (not answer.ok or "response" in answer.json()), f"{what}: {answer}")
+            ended[answer.status] += 1
 
     for _ in range(ROUNDS):
         alone.append(latencies_ms(node))
@@ -101,9 +95,9 @@ def beside_expensive(node, what, parameters):
                 over.set()
         for one in running:
             one.result()
-        before = cpu_seconds(node)
+        before = cpu_seconds(node.process.pid)
         time.sleep(0.5)
-        afterwards.append((cpu_seconds(node) - before) / 0.5)
+        afterwards.append((cpu_seconds(node.process.pid) - before) / 0.5)
     for name, rounds in (("alone", alone), (f"beside {what}", beside)):
         median, p99, cheap = map(statistics.median, zip(*rounds))
         print(f"{name}: sends {median:.2f} ms, p99 {p99:.2f} ms; a cheap search {cheap:.2f} ms")
@@ -113,16 +107,13 @@ def beside_expensive(node, what, parameters):
 def main():
     if len(sys.argv) < 2:
         sys.exit(__doc__)
-    with tempfile.TemporaryDirectory() as directory:
-        node = Node(os.path.abspath(sys.argv[1]), directory, "n1")
-        try:
-            node.start(*sys.argv[2:])
-            is_small = index(node)
-            for what, parameters in EXPENSIVE.items():
-                beside_expensive(node, what, parameters)
-            sys.exit(not is_small)
-        finally:
-            node.kill()
+    with Testbed(os.path.abspath(sys.argv[1])) as testbed:
+        node = Node(testbed, "n1")
+        node.start(*sys.argv[2:])
+        is_small = index(node)
+        for what, parameters in EXPENSIVE.items():
+            beside_expensive(node, what, parameters)
+        sys.exit(not is_small)
 
 
 if __name__ == "__main__":

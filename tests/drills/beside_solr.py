@@ -14,10 +14,11 @@ import re
 import subprocess
 import sys
 import time
-import urllib.error
 import urllib.parse
-import urllib.request
+from contextlib import closing
 from typing import Any
+
+from nodes import Connection, require
 
 Parameters = list[tuple[str, str]]
 
@@ -27,13 +28,11 @@ KINDS = ["hat", "coat", "Red hat", "a:b", "é"]
 DAY = "2020-{:02}-{:02}T{:02}:30:00Z"
 
 
-def ask(url: str, body: bytes | None = None, kind: str = "application/json") -> tuple[int, Any]:
-    request = urllib.request.Request(url, body, {"content-type": kind})
-    try:
-        with urllib.request.urlopen(request, timeout=120) as answer:
-            return answer.status, json.load(answer)
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()[:300]
+def ask(url: str, path: str, body: str | None = None, kind: str = "application/json") -> tuple[int, Any]:
+    with closing(Connection(url, 120)) as connection:
+        answer = connection.ask("GET" if body is None else "POST", path, body, {"content-type": kind})
+    require(answer.arrived, f"{url}{path}: {answer}")
+    return answer.status, answer.json() if answer.ok else answer.text[:300]
 
 
 class Draw(random.Random):
@@ -213,11 +212,11 @@ def main() -> int:
     schema = f"{options.solr_dir}/server/solr/configsets/_default/conf/managed-schema.xml"
     for words in (["schema", "put", name, schema], ["index", "create", name, "--schema", name]):
         subprocess.run([options.ringwork, "search", *words, "--node", nodes[0]], check=True, stdout=subprocess.DEVNULL)
-    ask(f"{options.solr}/solr/admin/cores?action=CREATE&name={name}&configSet=_default")
+    ask(options.solr, f"/solr/admin/cores?action=CREATE&name={name}&configSet=_default")
 
     def differs(route: str, body: str, kind: str) -> bool:
         urls = (draw.choice(nodes), options.solr)
-        ours, solrs = (ask(f"{url}/solr/{name}/{route}", body.encode(), kind) for url in urls)
+        ours, solrs = (ask(url, f"/solr/{name}/{route}", body, kind) for url in urls)
         found = difference(ours[1], solrs[1], "") if ours[0] == solrs[0] == 200 else None
         found = found if ours[0] == solrs[0] else f"{ours!s:.300}, Solr {solrs!s:.400}"
         if found:

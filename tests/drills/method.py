@@ -9,25 +9,29 @@ The program is `ledger` of tests/entities. Without the name of a part, all run.
 """
 
 import argparse
+import contextlib
 import dataclasses
-import http.client
-import importlib
-import json
 import os
 import random
 import shutil
 import statistics
-import sys
 import tempfile
 import threading
 import time
 import uuid
-from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
-# An import statement would make mypy check that script, which has no annotations.
-local_nodes = importlib.import_module("local_nodes")
-wait_until: Callable[[str, Callable[[], object]], None] = local_nodes.wait_until
+from nodes import (
+    Connection,
+    Failure,
+    Node,
+    Testbed,
+    once,
+    require,
+    start_cluster,
+    wait_until,
+)
 
 RESTART_AFTER_SECONDS = 1
 CLIENT_PAUSE_SECONDS = 0.1
@@ -36,65 +40,26 @@ RESUMED_WITHIN_SECONDS, LATE_MS_MAX = 1, 1000
 HANGING_EFFECTS, TIMED_JOBS = 10_000, 300
 
 
-def require(holds: object, otherwise: str) -> None:
-    if not holds:
-        sys.exit(f"FAILED: {otherwise}")
-
-
-def ask(node: Any, path: str, body: object = None, once: str = "", seconds: float = 12) -> tuple[int, Any]:
-    """The status is 0 if there was no answer."""
-    connection = http.client.HTTPConnection(node.http, timeout=seconds)
-    headers = {"content-type": "application/json"} | ({"idempotency-key": once} if once else {})
-    try:
-        connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body), headers)
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
-    except (OSError, http.client.HTTPException):
-        return 0, None
-    finally:
-        connection.close()
+def ask(node: Node, path: str, body: object = None, key: str = "", seconds: float = 12) -> tuple[int, Any]:
+    """Uses a new connection for each request."""
+    with contextlib.closing(Connection(node.url, seconds)) as connection:
+        answer = connection.ask("GET" if body is None else "POST", path, body, once(key))
+    return answer.status, answer.json() if answer.arrived else None
 
 
 class Cluster:
     """Nodes, and a service manager that starts each of them again when it has ended."""
 
-    def __init__(self, program: str, directory: str, size: int) -> None:
-        self.nodes = [local_nodes.Node(program, directory, f"n{number + 1}") for number in range(size)]
-        self.ends: list[float] = []
-        self.closed = threading.Event()
-        self.managers = [threading.Thread(target=self.manage, args=(node,)) for node in self.nodes]
-
-    def form(self) -> None:
-        first = self.nodes[0]
-        first.start()
-        for node in self.nodes[1:]:
-            node.start("--join", first.cluster)
-
-        changes = len(self.nodes) - 1
-        wait_until("all joins are staged", lambda: len(ask(first, "/admin/members")[1]["staged"]) == changes)
-        wait_until("they are planned", lambda: ask(first, "/admin/cluster/plan", {})[0] == 200)
-        require(ask(first, "/admin/cluster/commit", {})[0] == 200, "the joins cannot be committed")
-        local_nodes.finish(first.settling())
-        for manager in self.managers:
-            manager.start()
+    def __init__(self, testbed: Testbed, size: int) -> None:
+        self.nodes, self.closed = start_cluster(testbed, size, settle_seconds=600), testbed.closed
+        for node in self.nodes:
+            node.supervise(node.start, RESTART_AFTER_SECONDS)
         self.wait_whole()
 
-    def manage(self, node: Any) -> None:
-        while not self.closed.wait(0.02):
-            if node.process.poll() is not None:
-                self.ends.append(time.monotonic())
-                if not self.closed.wait(RESTART_AFTER_SECONDS):
-                    node.start()
+    def ends(self) -> int:
+        return sum(node.ends for node in self.nodes)
 
-    def close(self) -> None:
-        self.closed.set()
-        for manager in self.managers:
-            if manager.is_alive():
-                manager.join()
-        for node in self.nodes:
-            node.kill()
-
-    def any(self) -> Any:
+    def any(self) -> Node:
         return random.choice(self.nodes)
 
     def get(self, path: str) -> Any:
@@ -103,10 +68,10 @@ class Cluster:
             if status == 200:
                 return answer
             time.sleep(0.1)
-        sys.exit(f"FAILED: {path} does not answer")
+        raise Failure(f"{path} does not answer")
 
     def wait_whole(self) -> None:
-        def is_whole(node: Any) -> bool:
+        def is_whole(node: Node) -> bool:
             status, answer = ask(node, "/admin/entities")
             is_ready = ask(node, "/health/ready")[0] == 200
             return is_ready and status == 200 and {group["state"] for group in answer["groups"]} == {"ok"}
@@ -127,9 +92,9 @@ class Client:
 
     def run(self, stopped: threading.Event) -> None:
         while not stopped.wait(CLIENT_PAUSE_SECONDS):
-            begun, once = time.monotonic(), uuid.uuid4().hex
+            begun, key = time.monotonic(), uuid.uuid4().hex
             path = f"/accounts/{self.key}/deposit?timeout=2000"
-            while (answer := ask(self.cluster.any(), path, {"cents": 1}, once, 2.5))[0] != 200:
+            while (answer := ask(self.cluster.any(), path, {"cents": 1}, key, 2.5))[0] != 200:
                 if self.cluster.closed.wait(0.01):
                     return
 
@@ -149,7 +114,7 @@ def longest_wait(clients: list[Client], since: float) -> float:
 def mistake(cluster: Cluster, clients: list[Client], kind: str, what: str, way: str) -> None:
     key = f"{what}-{way}"
     step = {"request": what, "timer": {"timer": [200, what]}, "message": {"send": [f"{key}-to", 1, what]}}[way]
-    ends, begun = len(cluster.ends), time.monotonic()
+    ends, begun = cluster.ends(), time.monotonic()
 
     def send() -> Any:
         return ask(cluster.any(), f"/{kind}/{key}/step", {"step": step}, seconds=3)[1] or {}
@@ -162,7 +127,7 @@ def mistake(cluster: Cluster, clients: list[Client], kind: str, what: str, way: 
     else:
         send()
         wait_until("the job is set aside", failing)
-    wait_until("a node has ended", lambda: len(cluster.ends) > ends)
+    wait_until("a node has ended", lambda: cluster.ends() > ends)
     cluster.wait_whole()
     waited = longest_wait(clients, begun)
 
@@ -170,7 +135,7 @@ def mistake(cluster: Cluster, clients: list[Client], kind: str, what: str, way: 
     for _ in range(6):
         time.sleep(1)
         require(way != "request" or send().get("code") == "quarantined", "the request is not refused again")
-    ended = len(cluster.ends) - ends
+    ended = cluster.ends() - ends
     print(f"{kind}, {what} as a {way}: {ended} node ended; other keys waited {waited:.1f} s at most", flush=True)
     require(ended == 1, "more than one node has ended")
     require(waited <= SERVED_WITHIN_SECONDS[what], "other keys have waited too long")
@@ -198,7 +163,7 @@ def kills(cluster: Cluster, clients: list[Client], arguments: argparse.Namespace
 
     left = [call for node in cluster.nodes for call in ask(node, "/admin/quarantine")[1]["calls"]]
     print(f"{len(waits)} kills: calls resumed after {statistics.median(waits):.2f} s (median), {max(waits):.2f} s at most")
-    require(not left and len(cluster.ends) >= len(waits), f"in quarantine: {left}")
+    require(not left and cluster.ends() >= len(waits), f"in quarantine: {left}")
     require(max(waits) <= RESUMED_WITHIN_SECONDS, "calls have resumed too late")
 
 
@@ -245,11 +210,12 @@ def main() -> None:
     os.environ["LEDGER_VERSION"] = "faulty"
     directory = tempfile.mkdtemp(prefix="method-drill-")
     print(f"{arguments.nodes} nodes; directories and logs in {directory}", flush=True)
-    cluster, stopped = Cluster(arguments.program, directory, arguments.nodes), threading.Event()
-    clients = [Client(cluster, f"client-{number}") for number in range(arguments.clients)]
-    threads = [threading.Thread(target=client.run, args=(stopped,)) for client in clients]
-    try:
-        cluster.form()
+    with Testbed(arguments.program, Path(directory)) as testbed:
+        cluster, stopped = Cluster(testbed, arguments.nodes), threading.Event()
+        testbed.callback(stopped.set)
+        clients = [Client(cluster, f"client-{number}") for number in range(arguments.clients)]
+        threads = [threading.Thread(target=client.run, args=(stopped,)) for client in clients]
+
         for thread in threads:
             thread.start()
         for name in arguments.parts or parts:
@@ -260,9 +226,7 @@ def main() -> None:
             thread.join()
             require(not client.wrong, client.wrong)
             require(cluster.get(f"/accounts/{client.key}/balance") == client.acknowledged, f"{client.key} has lost")
-    finally:
-        stopped.set()
-        cluster.close()
+
     print(f"all holds; {sum(client.acknowledged for client in clients)} acknowledged calls")
     shutil.rmtree(directory)
 

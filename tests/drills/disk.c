@@ -1,4 +1,4 @@
-// Loaded into each node of disk-drill.py with LD_PRELOAD. It counts and delays syncs, notes which part of each journal
+// Loaded into each node of disk.py with LD_PRELOAD. It counts and delays syncs, notes which part of each journal
 // is not synced yet, and gives the node a boot id of its own.
 //
 // DRILL_DISK names a file with a `struct disk`, which the drill reads and writes too. DRILL_BOOT names a file with the

@@ -10,7 +10,6 @@ The program is the example two_modules.
 
 import argparse
 import fcntl
-import http.client
 import itertools
 import json
 import multiprocessing
@@ -20,17 +19,28 @@ import select
 import sqlite3
 import ssl
 import struct
-import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
+
+from network import ip
+from nodes import (
+    JSON,
+    Connection,
+    Node,
+    Testbed,
+    create_certificates,
+    form,
+    once,
+    require,
+    wait_until,
+)
 
 PORT, CLIENTS, PATIENCE_SECONDS = 8098, 8, 300
 DELAY_SECONDS, LOSS = 0.08, 0.01
@@ -42,34 +52,16 @@ def say(text: str) -> None:
     print(f"{time.monotonic() - BEGUN:4.0f} s  {text}", flush=True)
 
 
-def require(holds: bool, why: str) -> None:
-    if not holds:
-        raise AssertionError(why)
-
-
 def until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not holds():
-        require(time.monotonic() < deadline, f"not within {PATIENCE_SECONDS} s: {what}")
-        time.sleep(0.3)
+    wait_until(what, holds, PATIENCE_SECONDS, 0.3)
 
 
-class Drill(ExitStack):
-    """Ends all that a drill has started."""
-
+class Drill(Testbed):
     def __init__(self, program: str, seconds: float) -> None:
-        super().__init__()
-        self.program, self.seconds = program, seconds
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.reports = self.directory / "reports"
+        super().__init__(program, patience=PATIENCE_SECONDS)
+        self.seconds, self.reports = seconds, self.directory / "reports"
         self.reports.touch()
-
-    def spawn(self, name: str, command: list[str]) -> "subprocess.Popen[bytes]":
-        with (self.directory / f"{name}.log").open("a") as log:
-            variables = {**os.environ, "REPORTS": str(self.reports)}
-            process = self.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=variables))
-        self.callback(process.kill)
-        return process
+        self.environment["REPORTS"] = str(self.reports)
 
     def pause(self) -> None:
         time.sleep(self.seconds)
@@ -79,69 +71,35 @@ class Site:
     """Three nodes with an authority of their own, and room for a fourth."""
 
     def __init__(self, drill: Drill, name: str, ring_size: int, network: str = "", namespace: str = "") -> None:
-        self.drill, self.name, self.ring_size, self.namespace = drill, name, ring_size, namespace
-        self.network = network or f"127.{random.randrange(78, 250)}.{random.randrange(256)}"
-        self.directory = drill.directory / name
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        self.members = [1, 2, 3]
-
-        hosts = [f"n{number}={self.network}.{number}" for number in range(1, 5)]
-        self.run("cert", "create", "--out", str(self.directory), *hosts)
-        self.authority = str(self.directory / "authority.pem")
+        self.name, self.network = name, network or f"127.{random.randrange(78, 250)}.{random.randrange(256)}"
+        hosts = {f"{name}{number}": f"{self.network}.{number}" for number in range(1, 5)}
+        self.certificates = create_certificates(drill, name, hosts)
+        self.authority = str(self.certificates / "authority.pem")
+        # Clients log in with a token, and must not have the operator's certificate.
         self.tls = ssl.create_default_context(cafile=self.authority)
 
-        for number in self.members:
-            self.start(number)
-        self.commit_joins(2)
-        self.run("wait", "settled")
-        self.token_file = self.directory / "link.token"
+        def node(name: str, host: str) -> Node:
+            addresses, settings = (f"{host}:{PORT}", f"{host}:{PORT + 1}"), [f"cluster.ring_size={ring_size}"]
+            return Node(drill, name, settings, addresses=addresses, namespace=namespace, certificates=self.certificates)
+
+        *self.members, self.spare = itertools.starmap(node, hosts.items())
+        self.first = self.spare.seed = self.members[0]
+        form(self.members, settle_seconds=60)
+
+        self.token_file = self.certificates / "link.token"
         self.token_file.write_text(self.json("user", "add", "link", "--token")["token"])
         self.run("user", "grant", "link", "admin.replicate")
 
-    def url(self, number: int) -> str:
-        return f"https://{self.network}.{number}:{PORT}"
-
-    def run(self, *words: str, at: int = 1) -> str:
-        variables = {**os.environ, "RINGWORK_CERTIFICATES": f"{self.directory}/operator", "RINGWORK_NODE": self.url(at)}
-        done = subprocess.run([self.drill.program, *words], env=variables, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise RuntimeError(f"{self.name}: {' '.join(words)}: {done.stderr}")
-        return done.stdout
+    def run(self, *words: str) -> str:
+        return self.first.run(*words)
 
     def json(self, *words: str) -> Any:
         return json.loads(self.run(*words, "--json"))
 
     def refuses(self, reason: str, *words: str) -> None:
-        try:
-            said = self.run(*words)
-        except RuntimeError as error:
-            if reason in str(error).split("error:")[-1]:
-                return
-            raise
-        raise AssertionError(f"not refused: {words}: {said}")
-
-    def start(self, number: int) -> None:
-        host = f"{self.network}.{number}"
-        command = ["ip", "netns", "exec", self.namespace] if self.namespace else []
-        command += [self.drill.program, "start", "--name", f"n{number}", "--data-dir", f"{self.directory}/data{number}"]
-        command += ["--http", f"{host}:{PORT}", "--cluster", f"{host}:8099"]
-        command += ["--join", f"{self.network}.1:8099"] if number > 1 else []
-        command += ["--set", f"cluster.ring_size={self.ring_size}", "--set", "security.required=true"]
-        command += ["--set", f"security.certificates={self.directory}/n{number}"]
-        self.nodes[number] = self.drill.spawn(f"{self.name}{number}", command)
-        self.run("wait", "ready", "--timeout", f"{PATIENCE_SECONDS}s", at=number)
-
-    def kill(self, number: int) -> None:
-        self.nodes[number].kill()
-        self.nodes[number].wait()
-
-    def commit_joins(self, count: int) -> None:
-        def commit() -> bool:
-            with suppress(RuntimeError):
-                return len(self.json("cluster", "plan")["changes"]) == count and bool(self.run("cluster", "commit"))
-            return False
-
-        until("the joins are committed", commit)
+        done = self.first.attempt(*words)
+        is_refused = done.returncode and reason in done.stderr.split("error:")[-1]
+        require(is_refused, f"not refused for {reason}: {words}: {done.stdout}{done.stderr}")
 
     def define(self) -> str:
         """Creates what the clients need, and returns their token."""
@@ -152,7 +110,7 @@ class Site:
 
     def link(self, other: "Site") -> None:
         access = ["--authority", other.authority, "--token-file", str(other.token_file)]
-        self.run("replication", "add", other.name, *map(other.url, other.members), *access)
+        self.run("replication", "add", other.name, *(node.url for node in other.members), *access)
 
     def copy_users(self, other: "Site") -> None:
         command = ["replication", "copy-definitions", other.name, "--users"]
@@ -174,7 +132,7 @@ class Client:
 
     def __init__(self, name: str, site: Site, token: str) -> None:
         self.name, self.site, self.token = name, site, token
-        self.connections: dict[str, http.client.HTTPSConnection] = {}
+        self.connections: dict[str, Connection] = {}
         self.serials = itertools.count()
         self.may_retry = False
         self.requests = 0
@@ -182,36 +140,29 @@ class Client:
         self.names: dict[str, bool] = {}
         self.sums_unknown = 0
 
-    def ask(self, site: Site, method: str, path: str, body: Any = None, once: bool = False) -> Any:
+    def ask(self, site: Site, method: str, path: str, body: Any = None, keyed: bool = False) -> Any:
         """Returns the answer, or None for 404."""
         self.requests += 1
-        headers = {"content-type": "application/json", "authorization": f"Bearer {self.token}"}
-        headers |= {"idempotency-key": f"{self.name}-{self.requests}"} if once else {}
+        headers = JSON | {"authorization": f"Bearer {self.token}"}
+        headers |= once(f"{self.name}-{self.requests}") if keyed else {}
         deadline = time.monotonic() + PATIENCE_SECONDS
-        while True:
-            host = f"{site.network}.{random.choice(site.members)}"
-            connection = self.connections.setdefault(host, http.client.HTTPSConnection(host, PORT, context=site.tls))
-            connection.timeout = 60
-            try:
-                connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
-                answer = connection.getresponse()
-                content = answer.read()
-                if answer.status < 300 or (answer.status == 404 and method in ("GET", "DELETE")):
-                    return json.loads(content) if content and answer.status < 300 else None
-                failure = f"{answer.status} {content[:300]!r}"
-                require(answer.status >= 500, f"{site.name}: {method} {path}: {failure}")
-            except (OSError, http.client.HTTPException) as error:
-                connection.close()
-                failure = repr(error)
 
-            require(self.may_retry and time.monotonic() < deadline, f"{site.name}: {method} {path}: {failure}")
+        while True:
+            url = random.choice(site.members).url
+            connection = self.connections.setdefault(url, Connection(url, tls=site.tls))
+            answer = connection.ask(method, path, None if body is None else json.dumps(body), headers)
+            if answer.ok or (answer.status == 404 and method in ("GET", "DELETE")):
+                return answer.json() if answer.ok and answer.body else None
+
+            may_retry = self.may_retry and (answer.status >= 500 or not answer.arrived)
+            require(may_retry and time.monotonic() < deadline, f"{site.name}: {method} {path}: {answer}")
             self.sums_unknown += path == "/sums/all"
             time.sleep(0.1)
 
     def step(self) -> None:
         site, name = self.site, f"{self.name}-{next(self.serials)}"
-        message = self.ask(site, "POST", f"/chat/users/{name}/messages", {"text": name}, once=True)
-        self.ask(site, "POST", "/chat/users/all/messages", {"text": name}, once=True)
+        message = self.ask(site, "POST", f"/chat/users/{name}/messages", {"text": name}, keyed=True)
+        self.ask(site, "POST", "/chat/users/all/messages", {"text": name}, keyed=True)
         self.ask(site, "PUT", f"/buckets/b/keys/{name}", name)
         self.ask(site, "PUT", "/buckets/b/keys/all", name)
         self.ask(site, "POST", "/solr/books/update", [{"id": name, "title_t": "dune"}])
@@ -221,7 +172,7 @@ class Client:
         for datatype in DATATYPES:
             special = {"counter": 1, "map": {"update": {"all_counter": 1, "last_register": name}}}
             for key in ("all", name):
-                self.ask(site, "POST", path_of(datatype, key), special.get(datatype, {"add": name}), once=True)
+                self.ask(site, "POST", path_of(datatype, key), special.get(datatype, {"add": name}), keyed=True)
 
         self.names[name] = random.random() < 0.6
         if self.names[name]:
@@ -231,7 +182,7 @@ class Client:
         self.ask(site, "POST", "/solr/books/update", {"delete": {"id": name}})
         self.ask(site, "DELETE", f"/lists/{name}")
         context = self.ask(site, "GET", path_of("set", "all"))["context"]
-        self.ask(site, "POST", path_of("set", "all"), {"remove": name, "context": context}, once=True)
+        self.ask(site, "POST", path_of("set", "all"), {"remove": name, "context": context}, keyed=True)
         for datatype in DATATYPES:
             self.ask(site, "DELETE", f"/types/{datatype}/buckets/d/keys/{name}")
 
@@ -320,10 +271,6 @@ def carry(devices: list[int], cuts: list[Event]) -> None:
 
 def far_apart(drill: Drill) -> tuple[list[tuple[str, str]], list[Event]]:
     """Makes two namespaces that this process reaches directly, and that reach each other through `carry`."""
-
-    def ip(line: str) -> None:
-        subprocess.run(["ip", *line.split()], check=True)
-
     places = [(f"198.{18 + side}.{os.getpid() % 256}", f"rw{os.getpid()}-{side}") for side in (0, 1)]
     devices = []
     for (network, name), (other, _) in zip(places, reversed(places), strict=True):
@@ -380,24 +327,24 @@ def sites(drill: Drill) -> None:
         for cut, site in zip(cuts, (east, west), strict=True):
             cut.set()
             drill.pause()
-            site.kill(2)
+            site.members[1].kill()
             drill.pause()
-            site.start(2)
+            site.members[1].start()
             say(f"the link of {site.name} is cut: {Counter(module['state'] for module in site.modules())}")
 
         for cut, site in zip(cuts, (west, east), strict=True):
             cut.clear()
             drill.pause()
-            site.kill(3)
+            site.members[2].kill()
             drill.pause()
-            site.start(3)
+            site.members[2].start()
 
-        east.start(4)
-        east.commit_joins(1)
-        east.members.append(4)
+        east.spare.start()
+        east.first.commit(1)
+        east.members.append(east.spare)
         say("the cuts are over, and a node joins")
         drill.pause()
-    east.run("wait", "settled", "--timeout", f"{PATIENCE_SECONDS}s")
+    east.first.wait_settled()
     check_both(has_faults=True)
 
     def is_silent() -> bool:
@@ -414,7 +361,7 @@ def move(drill: Drill) -> None:
     token = old.define()
     clients = [Client(f"c{number}", old, token) for number in range(CLIENTS)]
 
-    add = ["replication", "add", "new", new.url(1), "--authority"]
+    add = ["replication", "add", "new", new.first.url, "--authority"]
     old.refuses("certificate", *add, old.authority, "--token-file", str(new.token_file))
     old.refuses("the token in --token-file is wrong", *add, new.authority, "--token-file", str(old.token_file))
 
@@ -437,8 +384,8 @@ def move(drill: Drill) -> None:
         old.wait("new")
         old.run("replication", "remove", "new")
         new.run("replication", "remove", "old")
-        for number in old.members:
-            old.kill(number)
+        for node in old.members:
+            node.kill()
         drill.pause()
 
     check(new, clients)
@@ -452,22 +399,22 @@ def stream(drill: Drill) -> None:
     clients = [Client(f"c{number}", site, token) for number in range(CLIENTS)]
 
     database, login = str(drill.directory / "b.db"), ["--token-file", str(site.token_file)]
-    example = [sys.executable, str(Path(__file__).parent.parent / "examples/stream_to_sqlite.py"), "b", database]
+    example = [sys.executable, str(Path(__file__).resolve().parents[2] / "examples/stream_to_sqlite.py"), "b", database]
     example += [*login, "--host", f"{site.network}.4", "--port", str(PORT)]
-    example += ["--tls", f"{site.directory}/n4/certificate.pem", f"{site.directory}/n4/key.pem"]
-    receiver = drill.spawn("receiver", example)
+    example += ["--tls", *(str(site.certificates / site.spare.name / file) for file in ("certificate.pem", "key.pem"))]
+    receiver = drill.spawn(example, drill.directory / "receiver.log")
 
     with load(clients, may_retry=True):
         drill.pause()
-        site.run("replication", "add", "sqlite", site.url(4), "--stream", "--authority", site.authority, *login)
-        for number in (2, 3):
+        site.run("replication", "add", "sqlite", site.spare.url, "--stream", "--authority", site.authority, *login)
+        for node in site.members[1:]:
             drill.pause()
             receiver.kill()
             drill.pause()
-            site.kill(number)
-            receiver = drill.spawn("receiver", example)
+            node.kill()
+            receiver = drill.spawn(example, drill.directory / "receiver.log")
             drill.pause()
-            site.start(number)
+            node.start()
     site.wait("sqlite")
 
     with closing(sqlite3.connect(database)) as connection:
@@ -489,12 +436,7 @@ def main() -> None:
     for name in options.drill:
         say(name)
         with Drill(options.program, options.seconds) as drill:
-            try:
-                drills[name](drill)
-            except (AssertionError, RuntimeError):
-                for log in sorted(drill.directory.glob("*.log")):
-                    print(f"{log.name}:\n{log.read_text()[-1500:]}", file=sys.stderr)
-                raise
+            drills[name](drill)
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 """Five nodes serve 30 clients while one of them hangs, dies or stops, or while the network splits.
 
     cargo build --release --example notes
-    scripts/availability.py target/release/examples/notes              every trouble in turn
-    scripts/availability.py target/release/examples/notes hang split   these
+    tests/drills/availability.py target/release/examples/notes              every trouble in turn
+    tests/drills/availability.py target/release/examples/notes hang split   these
 
 The example is a whole node with a module of items. With target/release/ringwork, the clients of that module are left out.
 Each client repeats one kind of request, always at the same node, and remembers what was acknowledged. The table says how
@@ -14,115 +14,32 @@ only their results are judged. Needs root and `ip`: the nodes have network names
 """
 
 import collections
-import http.client
 import json
 import os
 import signal
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 import urllib.parse
 
+from network import Network, cut_off
+from nodes import Connection, Testbed, form, require, settle
+
 NODES, CLIENTS_PER_KIND, CLIENT_TIMEOUT_SECONDS, TROUBLE_SECONDS = 5, 3, 5, 10
 EDIT = "edit an item"
-TAG = f"av{os.getpid()}"
-SUBNET = os.getpid() % 120 * 2
-
-
-def ip(arguments):
-    subprocess.run(["ip", *arguments.split()], check=True)
-
-
-class Network:
-    """One bridge for clients, which is never cut, and two for the nodes: a split moves some nodes to the second."""
-
-    def __enter__(self):
-        try:
-            return self.create()
-        except BaseException:
-            self.__exit__()
-            raise
-
-    def create(self):
-        for bridge in ("mg", "c1", "c2"):
-            ip(f"link add {TAG}{bridge} type bridge")
-            ip(f"link set {TAG}{bridge} up")
-        ip(f"addr add 10.218.{SUBNET + 1}.254/24 dev {TAG}mg")
-        for number in range(1, NODES + 1):
-            ip(f"netns add {TAG}-{number}")
-            ip(f"-n {TAG}-{number} link set lo up")
-            for link, bridge, subnet in (("cl", "c1", SUBNET), ("mg", "mg", SUBNET + 1)):
-                ip(f"link add {TAG}{link}{number} type veth peer name {link} netns {TAG}-{number}")
-                ip(f"link set {TAG}{link}{number} master {TAG}{bridge} up")
-                ip(f"-n {TAG}-{number} addr add 10.218.{subnet}.{number}/24 dev {link}")
-                ip(f"-n {TAG}-{number} link set {link} up")
-        return self
-
-    def move(self, numbers, bridge):
-        for number in numbers:
-            ip(f"link set {TAG}cl{number} master {TAG}{bridge}")
-
-    def __exit__(self, *_):
-        for number in range(1, NODES + 1):
-            # Deleting a namespace removes its links asynchronously, but the next trial needs their names at once.
-            for link in ("cl", "mg"):
-                subprocess.run(["ip", "link", "del", f"{TAG}{link}{number}"], check=False)
-            subprocess.run(["ip", "netns", "del", f"{TAG}-{number}"], check=False)
-        for bridge in ("mg", "c1", "c2"):
-            subprocess.run(["ip", "link", "del", f"{TAG}{bridge}"], check=False)
-
-
-class Node:
-    def __init__(self, program, directory, number):
-        self.program, self.directory, self.number, self.name = program, directory, number, f"n{number}"
-        self.host = f"10.218.{SUBNET + 1}.{number}"
-        self.in_trouble = False
-
-    def start(self):
-        first = f"10.218.{SUBNET}.1:8099"
-        command = ["ip", "netns", "exec", f"{TAG}-{self.number}", self.program, "start", "--name", self.name]
-        command += ["--data-dir", f"{self.directory}/{self.name}", "--http", f"{self.host}:8098"]
-        command += ["--cluster", f"10.218.{SUBNET}.{self.number}:8099"]
-        command += ["--join", first] if self.number > 1 else []
-        # `ip netns exec` execs the program, so signals reach the node itself.
-        self.process = subprocess.Popen(command, stderr=open(f"{self.directory}/{self.name}.log", "a"))
-
-    def wait_ready(self):
-        until = time.monotonic() + 60
-        while time.monotonic() < until:
-            try:
-                if Client(self).ask("GET", "/health/ready")[0] == 200:
-                    return
-            except OSError:
-                pass
-            time.sleep(0.02)
-        raise RuntimeError(f"{self.name} is not ready after 60 s: see {self.directory}/{self.name}.log")
-
-    def command(self, *arguments):
-        subprocess.run(
-            [self.program, *arguments, "--node", f"http://{self.host}:8098"], check=True, stdout=subprocess.DEVNULL
-        )
 
 
 class Client:
-    """One connection, opened again after an error."""
+    """One connection to a node. Raises ConnectionError if there is no answer."""
 
     def __init__(self, node):
-        self.node, self.connection = node, None
+        self.node, self.connection = node, Connection(node.url, CLIENT_TIMEOUT_SECONDS)
 
-    def ask(self, method, path, body=None, headers=None):
-        if self.connection is None:
-            self.connection = http.client.HTTPConnection(self.node.host, 8098, timeout=CLIENT_TIMEOUT_SECONDS)
-        try:
-            self.connection.request(method, path, body, headers or {})
-            answer = self.connection.getresponse()
-            return answer.status, answer.headers, answer.read()
-        except (OSError, http.client.HTTPException) as error:
-            self.connection.close()
-            self.connection = None
-            raise ConnectionError(f"{type(error).__name__}: {error}") from error
+    def ask(self, *request):
+        answer = self.connection.ask(*request)
+        if not answer.arrived:
+            raise ConnectionError(answer.text)
+        return answer.status, answer.headers, answer.body
 
 
 class Load:
@@ -322,50 +239,44 @@ def possible_counts(writes: list[tuple[str | None, bool]]) -> set[int]:
     return counts
 
 
-def hang(_, nodes):
+def hang(nodes):
     nodes[2].in_trouble = True
-    nodes[2].process.send_signal(signal.SIGSTOP)
-    time.sleep(TROUBLE_SECONDS)
-    nodes[2].process.send_signal(signal.SIGCONT)
+    with nodes[2].paused():
+        time.sleep(TROUBLE_SECONDS)
 
 
 def end(node, how):
     node.in_trouble = True
-    node.process.send_signal(how)
-    if node.process.wait() not in (0, -signal.SIGKILL):
-        raise RuntimeError(f"{node.name} ended with {node.process.returncode}")
+    code = node.stop(how)
+    require(code in (0, -signal.SIGKILL), f"{node.name} ended with {code}")
 
 
-def kill(_, nodes, how=signal.SIGKILL):
+def kill(nodes, how=signal.SIGKILL):
     end(nodes[2], how)
     time.sleep(TROUBLE_SECONDS)
     nodes[2].start()
-    nodes[2].wait_ready()
 
 
-def stop(network, nodes):
-    kill(network, nodes, signal.SIGTERM)
+def stop(nodes):
+    kill(nodes, signal.SIGTERM)
 
 
-def split(network, nodes):
-    network.move((4, 5), "c2")
-    time.sleep(TROUBLE_SECONDS)
-    network.move((4, 5), "c1")
+def split(nodes):
+    with cut_off(nodes[3:]):
+        time.sleep(TROUBLE_SECONDS)
 
 
-def cut(network, _):
-    network.move((3,), "c2")
-    time.sleep(TROUBLE_SECONDS)
-    network.move((3,), "c1")
+def cut(nodes):
+    with cut_off([nodes[2]]):
+        time.sleep(TROUBLE_SECONDS)
 
 
-def restart(_, nodes):
+def restart(nodes):
     for node in nodes:
         end(node, signal.SIGTERM)
         node.start()
-        node.wait_ready()
         node.in_trouble = False
-        node.command("wait", "settled", "--timeout", "60s")
+        node.wait_settled()
 
 
 TROUBLES = {
@@ -381,55 +292,35 @@ TROUBLES = {
 def trial(program, name):
     trouble, description = TROUBLES[name]
     print(f"{name}: {description}", flush=True)
-    with tempfile.TemporaryDirectory() as directory, Network() as network:
-        nodes = [Node(program, directory, number) for number in range(1, NODES + 1)]
+    with Testbed(program) as testbed:
+        network = Network(testbed)
+        nodes = [network.add() for _ in range(NODES)]
+        form(nodes)
+        several = nodes[0].ask("PUT", "/buckets/sums/props", {"props": {"allow_mult": True}})
+        require(several.status == 204, "the bucket of the counters was refused")
+        nodes[0].run("search", "index", "create", "trial")
+
+        for node in nodes:
+            node.in_trouble = False
+        load = Load(nodes)
         try:
-            for node in nodes:
-                node.start()
-                if node.number == 1:
-                    node.wait_ready()
-            first = Client(nodes[0])
-            until = time.monotonic() + 60
-            while len(json.loads(first.ask("GET", "/admin/members")[2])["members"]) < NODES:
-                if time.monotonic() > until:
-                    raise RuntimeError("the nodes have not joined after 60 s")
-                time.sleep(0.05)
-            nodes[0].command("cluster", "plan")
-            nodes[0].command("cluster", "commit")
-            for node in nodes:
-                node.wait_ready()
-            nodes[0].command("wait", "settled", "--timeout", "60s")
-            several = ("PUT", "/buckets/sums/props", '{"props":{"allow_mult":true}}', {"content-type": "application/json"})
-            if first.ask(*several)[0] != 204:
-                raise RuntimeError("the bucket of the counters was refused")
-            nodes[0].command("search", "index", "create", "trial")
-            load = Load(nodes)
-            try:
-                time.sleep(3)
-                since = time.monotonic() - load.begun
-                trouble(network, nodes)
-                time.sleep(2)
-                until = time.monotonic() - load.begun
-            finally:
-                load.stop()
-            good = load.report(since, until, 0 if trouble is restart else 0.001)
-            for node in nodes:
-                node.in_trouble = False
-            for node in nodes:
-                node.wait_ready()
-            for node in nodes:
-                node.command("wait", "settled", "--timeout", "60s")
-            for node in nodes:
-                wrong = load.wrong_at(node)
-                good &= not wrong
-                print(f"   at {node.name} afterwards: {wrong or 'everything as acknowledged'}", flush=True)
-            return good
+            time.sleep(3)
+            since = time.monotonic() - load.begun
+            trouble(nodes)
+            time.sleep(2)
+            until = time.monotonic() - load.begun
         finally:
-            for node in nodes:
-                if hasattr(node, "process") and node.process.poll() is None:
-                    node.process.send_signal(signal.SIGCONT)
-                    node.process.kill()
-                    node.process.wait()
+            load.stop()
+        good = load.report(since, until, 0 if trouble is restart else 0.001)
+
+        for node in nodes:
+            node.wait_ready()
+        settle(nodes)
+        for node in nodes:
+            wrong = load.wrong_at(node)
+            good &= not wrong
+            print(f"   at {node.name} afterwards: {wrong or 'everything as acknowledged'}", flush=True)
+        return good
 
 
 def main():

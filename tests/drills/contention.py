@@ -12,36 +12,46 @@ time. Needs root and `ip`: the clients and each node have network namespaces of 
 import argparse
 import asyncio
 import contextlib
-import ctypes
 import enum
 import json
 import os
 import random
 import shutil
-import signal
-import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
+
+from network import Network, cut_off
+from nodes import (
+    UNANSWERED,
+    UNSENT,
+    Answer,
+    Failure,
+    Node,
+    Testbed,
+    form,
+    require,
+    settle,
+    wait_until,
+)
 
 CLIENTS, TURNS_AT_A_NODE, REFUSED_REMOVALS_MAX = 100, 200, 200
 CALM_SECONDS, ANSWER_SECONDS, KEYED_ANSWER_SECONDS, MOVE_SECONDS, STEP_SECONDS = 5, 70, 1, 30, 180
 # A node that has left ends only when its open requests have timed out.
 UPDATE_TIMEOUT_MS = 20_000
 PAUSE_SECONDS = (0.05, 0.1, 0.2, 0.6, 1.2, 3)
-CLONE_NEWNET = 0x40000000
 OLD_COUNTER = "/buckets/sums/counters/busy"
 COUNTER, SET, MAP = (f"/types/{kind}/buckets/trial/datatypes/busy" for kind in ("counter", "set", "map"))
 BEGUN = time.monotonic()
+# These wait for nodes. Unlike asyncio's own threads, they do not delay the end of the nodes after an interrupt.
+THREADS = ThreadPoolExecutor(2)
 
-
-class Incomplete(Exception):
-    """The run cannot go on."""
+Result = TypeVar("Result")
 
 
 class Outcome(enum.Enum):
@@ -50,30 +60,18 @@ class Outcome(enum.Enum):
     UNKNOWN = enum.auto()
 
 
-@dataclass
-class Answer:
-    outcome: Outcome
-    status: int = 0
-    body: bytes = b""
-
-    def __str__(self) -> str:
-        return f"{self.status or 'no answer:'} {self.body[:140].decode(errors='replace').strip()}"
-
-
-async def wait_until(what: str, holds: Callable[[], Awaitable[bool]]) -> None:
-    try:
-        async with asyncio.timeout(STEP_SECONDS):
-            while not await holds():
-                await asyncio.sleep(0.1)
-    except TimeoutError:
-        raise Incomplete(f"not within {STEP_SECONDS} s: {what}") from None
+def outcome_of(answer: Answer) -> Outcome:
+    if answer.ok:
+        return Outcome.ACKNOWLEDGED
+    is_refused = answer.status == UNSENT or 300 <= answer.status < 500
+    return Outcome.REFUSED if is_refused or answer.headers.get("x-ringwork-outcome") == "refused" else Outcome.UNKNOWN
 
 
 class Connection:
-    """HTTP with keep-alive, opened again after an error. A request that was never sent counts as refused."""
+    """Posts with keep-alive on the event loop. With threads and the usual client, the load would be 40 % lower."""
 
-    def __init__(self, host: str) -> None:
-        self.host = host
+    def __init__(self, node: Node) -> None:
+        self.node = node
         self.streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     def close(self) -> None:
@@ -81,137 +79,65 @@ class Connection:
             self.streams[1].close()
         self.streams = None
 
-    async def ask(
-        self, method: str, path: str, body: object = None, key: str | None = None, seconds: int = ANSWER_SECONDS
-    ) -> Answer:
-        text = "" if body is None else json.dumps(body)
-        request = f"{method} {path} HTTP/1.1\r\nhost: {self.host}:8098\r\ncontent-type: application/json\r\n"
+    async def post(self, path: str, body: object, key: str | None, seconds: int) -> Answer:
+        text = json.dumps(body)
+        request = f"POST {path} HTTP/1.1\r\nhost: {self.node.http}\r\ncontent-type: application/json\r\n"
         request += f"idempotency-key: {key}\r\n" if key else ""
         request += f"content-length: {len(text)}\r\n\r\n{text}"
-        sent = False
+
+        status = UNSENT
         try:
             async with asyncio.timeout(seconds):
                 if not self.streams or self.streams[0].at_eof():
                     self.close()
-                    self.streams = await asyncio.open_connection(self.host, 8098)
-                sent = True
+                    self.streams = await asyncio.open_connection(*self.node.http.split(":"))
+                status = UNANSWERED
                 self.streams[1].write(request.encode())
                 return await self.answer(self.streams[0])
         except (OSError, asyncio.IncompleteReadError) as error:
             self.close()
-            return Answer(Outcome.UNKNOWN if sent else Outcome.REFUSED, body=type(error).__name__.encode())
+            return Answer(status, type(error).__name__.encode())
 
     async def answer(self, reader: asyncio.StreamReader) -> Answer:
-        head = (await reader.readuntil(b"\r\n\r\n")).lower()
-        length = head.partition(b"\ncontent-length:")[2].partition(b"\r")[0]
-        status, body = int(head[9:12]), await reader.readexactly(int(length or 0))
-        if b"\nconnection: close" in head:
+        first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().lower().splitlines()
+        headers = {name: value for name, _, value in (line.partition(": ") for line in lines)}
+        body = await reader.readexactly(int(headers.get("content-length", 0)))
+
+        if headers.get("connection") == "close":
             self.close()
-        if status < 300:
-            return Answer(Outcome.ACKNOWLEDGED, status, body)
-        refused = status < 500 or b"\nx-ringwork-outcome: refused" in head
-        return Answer(Outcome.REFUSED if refused else Outcome.UNKNOWN, status, body)
+        return Answer(int(first[9:12]), body, headers)
 
 
-class Node:
-    def __init__(self, program: str, directory: Path, number: int) -> None:
-        self.program, self.directory, self.name = program, directory, f"n{number}"
-        self.namespace = f"contention{os.getpid()}-{number}"
-        self.host, self.cluster_host = f"10.219.1.{number}", f"10.219.0.{number}"
-        self.process: subprocess.Popen[bytes] | None = None
-
-    def start(self, seed: "Node | None" = None) -> None:
-        # `ip netns exec` execs the program, so signals reach the node itself.
-        command = ["ip", "netns", "exec", self.namespace, self.program, "start", "--name", self.name]
-        command += ["--data-dir", str(self.directory / self.name), "--http", f"{self.host}:8098"]
-        command += ["--cluster", f"{self.cluster_host}:8099"]
-        command += ["--join", f"{seed.cluster_host}:8099"] if seed else []
-        with (self.directory / f"{self.name}.log").open("a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, process_group=0)
-
-    def send(self, how: signal.Signals) -> None:
-        if self.process:
-            self.process.send_signal(how)
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-        self.process = None
-
-    def has_ended(self) -> bool:
-        code = self.process.poll() if self.process else None
-        if code:
-            raise Incomplete(f"{self.name} ended with {code}")
-        return code == 0
-
-    async def ask(self, method: str, path: str, body: object = None) -> Answer:
-        with contextlib.closing(Connection(self.host)) as connection:
-            return await connection.ask(method, path, body)
-
-    async def insist(self, method: str, path: str, body: object = None) -> bytes:
-        until = time.monotonic() + STEP_SECONDS
-        while (answer := await self.ask(method, path, body)).outcome is not Outcome.ACKNOWLEDGED:
-            if self.has_ended() or time.monotonic() > until:
-                raise Incomplete(f"{method} {path} at {self.name}: {answer}")
-            await asyncio.sleep(0.1)
-        return answer.body
-
-    async def read(self, path: str) -> Any:
-        return json.loads(await self.insist("GET", path))
-
-    async def wait_ready(self) -> None:
-        await self.insist("GET", "/health/ready")
-
-    async def command(self, *words: str) -> None:
-        url = f"http://{self.host}:8098"
-        process = await asyncio.create_subprocess_exec(self.program, *words, "--node", url, stdout=subprocess.DEVNULL)
-        try:
-            if await process.wait():
-                raise Incomplete(f"`{' '.join(words)}` at {self.name} ended with {process.returncode}")
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-
-    async def commit(self, done: Callable[[dict[str, str]], bool]) -> None:
-        """Plans and commits until `done` accepts the statuses of the members."""
-
-        async def committed() -> bool:
-            if (await self.ask("POST", "/admin/cluster/plan")).outcome is Outcome.ACKNOWLEDGED:
-                await self.ask("POST", "/admin/cluster/commit")
-            return done({member["name"]: member["status"] for member in (await self.read("/admin/members"))["members"]})
-
-        await wait_until("the change is committed", committed)
+async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
+    return await asyncio.get_running_loop().run_in_executor(THREADS, work, *arguments)
 
 
-def ip(arguments: str) -> None:
-    subprocess.run(["ip", *arguments.split()], check=True)
+def has_ended(node: Node) -> bool:
+    code = node.process.poll()
+    require(not code, f"{node.name} ended with {code}")
+    return code == 0
 
 
-@contextlib.contextmanager
-def network(nodes: list[Node]) -> Iterator[None]:
-    """One bridge for clients, which is never cut, and two for the nodes: a split moves some nodes to the second.
+def insist(node: Node, method: str, path: str, body: object = None) -> Answer:
+    deadline = time.monotonic() + STEP_SECONDS
+    while not (answer := node.ask(method, path, body)).ok:
+        require(not has_ended(node) and time.monotonic() < deadline, f"{method} {path} at {node.name}: {answer}")
+        time.sleep(0.1)
+    return answer
 
-    This process first enters a new namespace. So its links and addresses meet those of no other run, and end with it.
-    """
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET):
-        raise Incomplete(f"no network namespace: {os.strerror(ctypes.get_errno())}")
-    for bridge in ("clients", "together", "apart"):
-        ip(f"link add {bridge} up type bridge")
-    ip("addr add 10.219.1.254/24 dev clients")
-    with contextlib.ExitStack() as cleanup:
-        for node in nodes:
-            ip(f"netns add {node.namespace}")
-            cleanup.callback(ip, f"netns del {node.namespace}")
-            cleanup.callback(node.kill)
-            ip(f"-n {node.namespace} link set lo up")
-            for link, bridge, host in (("cluster", "together", node.cluster_host), ("http", "clients", node.host)):
-                ip(f"link add {link}-{node.name} type veth peer name {link} netns {node.namespace}")
-                ip(f"link set {link}-{node.name} master {bridge} up")
-                ip(f"-n {node.namespace} addr add {host}/24 dev {link}")
-                ip(f"-n {node.namespace} link set {link} up")
-        yield
+
+def statuses(node: Node) -> dict[str, str]:
+    return {member["name"]: member["status"] for member in insist(node, "GET", "/admin/members").json()["members"]}
+
+
+async def commit(node: Node, done: Callable[[dict[str, str]], bool]) -> None:
+    """Commits a change until `done` accepts the statuses of the members. A pause can hide that a commit has worked."""
+
+    def is_committed() -> bool:
+        node.commits(1)
+        return done(statuses(node))
+
+    await in_thread(wait_until, "the change is committed", is_committed, STEP_SECONDS, 0.1)
 
 
 @dataclass
@@ -227,7 +153,7 @@ class Record:
         return {"update": {self.map_field: change}} if self.map_field else change
 
     async def read(self, node: Node, query: str) -> Any:
-        answer = await node.read(self.path + query)
+        answer = (await in_thread(insist, node, "GET", self.path + query)).json()
         value = answer if self.path == OLD_COUNTER else answer["value"]
         return value.get(self.map_field) if self.map_field else value
 
@@ -268,33 +194,31 @@ class Client:
     def __init__(self, trial: "Trial", number: int) -> None:
         self.trial, self.number, self.turn = trial, number, 0
         self.random = random.Random(trial.random.random())
-        self.connection = Connection(trial.nodes[number % len(trial.nodes)].host)
+        self.connection = Connection(trial.nodes[number % len(trial.nodes)])
         self.held: dict[str, str] = {}
 
     def move(self) -> None:
         self.connection.close()
-        others = [node.host for node in self.trial.nodes if node.host != self.connection.host]
+        others = [node for node in self.trial.nodes if node is not self.connection.node]
         self.connection = Connection(self.random.choice(others))
 
     async def run(self, over: asyncio.Event) -> None:
-        try:
-            while not over.is_set():
-                if self.trial.slow:
-                    await asyncio.sleep(self.random.uniform(2, 8))
-                self.turn += 1
-                record, unique = self.random.choice(self.trial.records), f"{self.number}-{self.turn}"
-                if isinstance(record, Sum):
-                    await self.increment(record, unique if self.trial.keyed else None)
-                elif record.to_remove_again and self.random.random() < 0.1:
-                    await self.remove(record, record.to_remove_again.popleft())
-                elif record.name in self.held:
-                    await self.remove(record, self.held.pop(record.name))
-                else:
-                    await self.add(record, unique)
-                if self.random.randrange(TURNS_AT_A_NODE) == 0:
-                    self.move()
-        finally:
-            self.connection.close()
+        while not over.is_set():
+            if self.trial.slow:
+                await asyncio.sleep(self.random.uniform(2, 8))
+            self.turn += 1
+            record, unique = self.random.choice(self.trial.records), f"{self.number}-{self.turn}"
+            if isinstance(record, Sum):
+                await self.increment(record, unique if self.trial.keyed else None)
+            elif record.to_remove_again and self.random.random() < 0.1:
+                await self.remove(record, record.to_remove_again.popleft())
+            elif record.name in self.held:
+                await self.remove(record, self.held.pop(record.name))
+            else:
+                await self.add(record, unique)
+            if self.random.randrange(TURNS_AT_A_NODE) == 0:
+                self.move()
+        self.connection.close()
 
     async def send(
         self, record: Record, update: object, key: str | None = None, seconds: int = ANSWER_SECONDS, query: str = ""
@@ -303,14 +227,15 @@ class Client:
             # Both sides of a split network would take the increment, and compare only their last keys.
             query += "&pw=quorum"
         path = f"{record.path}?timeout={UPDATE_TIMEOUT_MS}{query}"
-        answer = await self.connection.ask("POST", path, update, key, seconds)
-        if answer.outcome is not Outcome.ACKNOWLEDGED:
-            if key and answer.outcome is Outcome.UNKNOWN and not answer.status:
+        answer = await self.connection.post(path, update, key, seconds)
+
+        if not answer.ok:
+            if key and answer.status == UNANSWERED:
                 self.trial.given_up += 1
             else:
                 # The text of a 412 names the member.
-                self.trial.failures["412 the member is not there" if answer.status == 412 else str(answer)] += 1
-            if key or not answer.status or b'"stopping"' in answer.body:
+                self.trial.failures["412 the member is not there" if answer.status == 412 else str(answer)[:150]] += 1
+            if key or not answer.arrived or b'"stopping"' in answer.body:
                 self.move()
             await asyncio.sleep(0.02)
         return answer
@@ -318,21 +243,21 @@ class Client:
     async def increment(self, record: Sum, key: str | None) -> None:
         seconds = KEYED_ANSWER_SECONDS if key else ANSWER_SECONDS
         answer = await self.send(record, record.update(1), key, seconds)
-        while key and answer.outcome is not Outcome.ACKNOWLEDGED:
+        while key and not answer.ok:
             # With a constant wait, the repetitions alone keep the nodes of a busy machine from answering in time.
-            if answer.outcome is Outcome.UNKNOWN:
+            if outcome_of(answer) is Outcome.UNKNOWN:
                 seconds = min(2 * seconds, ANSWER_SECONDS)
             answer = await self.send(record, record.update(1), key, seconds)
-        record.outcomes[answer.outcome] += 1
+        record.outcomes[outcome_of(answer)] += 1
 
     async def add(self, record: Members, member: str) -> None:
         # The smaller side of a split refuses removals without a context, so the set would grow there.
         with_context = self.random.random() < 0.2 or len(record.to_remove_again) > REFUSED_REMOVALS_MAX
         answer = await self.send(record, record.update({"add": member}), query="&returnbody=true" if with_context else "")
-        record.outcomes[answer.outcome] += 1
-        if answer.outcome is Outcome.UNKNOWN:
+        record.outcomes[outcome_of(answer)] += 1
+        if outcome_of(answer) is Outcome.UNKNOWN:
             record.possible.add(member)
-        elif answer.outcome is Outcome.ACKNOWLEDGED:
+        elif answer.ok:
             record.present.add(member)
             # One member of each second stays for good.
             if time.monotonic() > record.last_kept + 1:
@@ -340,18 +265,18 @@ class Client:
             else:
                 self.held[record.name] = member
                 if with_context:
-                    record.contexts[member] = json.loads(answer.body)["context"]
+                    record.contexts[member] = answer.json()["context"]
 
     async def remove(self, record: Members, member: str) -> None:
         context = {"context": record.contexts[member]} if member in record.contexts else {}
         answer = await self.send(record, record.update({"remove": member}) | context)
-        record.outcomes[answer.outcome] += 1
-        if answer.outcome is Outcome.REFUSED:
+        record.outcomes[outcome_of(answer)] += 1
+        if outcome_of(answer) is Outcome.REFUSED:
             record.to_remove_again.append(member)
         else:
             record.present.remove(member)
             record.contexts.pop(member, None)
-            (record.possible if answer.outcome is Outcome.UNKNOWN else record.removed).add(member)
+            (record.possible if outcome_of(answer) is Outcome.UNKNOWN else record.removed).add(member)
 
 
 class Trial:
@@ -359,6 +284,7 @@ class Trial:
         *self.nodes, self.spare = nodes
         self.keyed, self.good, self.slow, self.given_up = keyed, True, False, 0
         self.random, self.pause_random = random.Random(seed), random.Random(f"pauses {seed}")
+        self.killed: Node | None = None
         self.failures: Counter[str] = Counter()
         self.records: list[Sum | Members] = [
             Sum("counter", COUNTER),
@@ -380,21 +306,15 @@ class Trial:
         self.good = False
         print(f"   WRONG: {text}", flush=True)
 
-    async def form(self) -> None:
+    def prepare(self) -> None:
         first = self.nodes[0]
-        for node in self.nodes:
-            node.start(None if node is first else first)
-            await node.wait_ready()
-        await first.commit(lambda statuses: all(statuses.get(node.name) == "valid" for node in self.nodes))
-        await self.settle()
-        await first.insist("PUT", "/buckets/sums/props", {"props": {"allow_mult": True}})
-        for kind in ("counter", "set", "map"):
-            await first.command("bucket-type", "create", kind, f"datatype={kind}", "--activate")
-        await self.settle()
+        form(self.nodes)
+        require(statuses(first) == {node.name: "valid" for node in self.nodes}, "not all nodes are valid members")
 
-    async def settle(self) -> None:
-        for node in self.nodes:
-            await node.command("wait", "settled", "--timeout", f"{STEP_SECONDS}s")
+        insist(first, "PUT", "/buckets/sums/props", {"props": {"allow_mult": True}})
+        for kind in ("counter", "set", "map"):
+            first.run("bucket-type", "create", kind, f"datatype={kind}", "--activate")
+        settle(self.nodes)
 
     @contextlib.asynccontextmanager
     async def load(self, pauses: bool) -> AsyncIterator[None]:
@@ -407,7 +327,7 @@ class Trial:
             yield
             over.set()
             if waiting := (await asyncio.wait(tasks, timeout=STEP_SECONDS))[1]:
-                raise Incomplete(f"{len(waiting)} increments are still not acknowledged after {STEP_SECONDS} s")
+                raise Failure(f"{len(waiting)} increments are still not acknowledged after {STEP_SECONDS} s")
 
     async def pause_nodes(self, over: asyncio.Event) -> None:
         while True:
@@ -415,63 +335,61 @@ class Trial:
                 await asyncio.sleep(self.pause_random.uniform(0.5, 2.5))
                 if over.is_set():
                     return
-                node = self.pause_random.choice([node for node in self.nodes if not node.has_ended()])
-                node.send(signal.SIGSTOP)
-                await asyncio.sleep(seconds)
-                node.send(signal.SIGCONT)
+                node = self.pause_random.choice([node for node in self.nodes if node is self.killed or not has_ended(node)])
+                with node.paused():
+                    await asyncio.sleep(seconds)
 
     async def split(self, seconds: float, count: int) -> None:
-        names = sorted(node.name for node in self.random.sample(self.nodes, count))
-        self.say(f"cut off for {seconds:g} s: {', '.join(names)}")
-        for bridge, duration in (("apart", seconds), ("together", 4)):
-            for name in names:
-                ip(f"link set cluster-{name} master {bridge}")
-            await asyncio.sleep(duration)
+        some = self.random.sample(self.nodes, count)
+        self.say(f"cut off for {seconds:g} s: {', '.join(sorted(node.name for node in some))}")
+        with cut_off(some):
+            await asyncio.sleep(seconds)
+        await asyncio.sleep(4)
 
     async def kill(self, seconds: float) -> None:
         node = self.random.choice(self.nodes)
         self.say(f"{node.name} is killed, and started after {seconds:g} s")
         node.kill()
+        self.killed = node
         await asyncio.sleep(seconds)
-        node.start()
-        await node.wait_ready()
+
+        # The node has to find the others by its own files.
+        node.seed = None
+        node.spawn()
+        self.killed = None
+        await in_thread(node.wait_ready)
         await asyncio.sleep(2)
 
-    async def wait_for_moves(self, what: str, holds: Callable[[], Awaitable[bool]]) -> None:
+    async def wait_for_moves(self, what: str, holds: Callable[[], bool]) -> None:
         """On a busy machine partitions can take minutes to move, so the clients slow down after a while."""
-        try:
-            await asyncio.wait_for(wait_until(what, holds), MOVE_SECONDS)
-        except TimeoutError:
+        waiting = asyncio.create_task(in_thread(wait_until, what, holds, MOVE_SECONDS + STEP_SECONDS, 0.1))
+        if (await asyncio.wait([waiting], timeout=MOVE_SECONDS))[1]:
             self.say(f"the clients slow down until {what}")
             self.slow = True
-            await wait_until(what, holds)
-            self.slow = False
+        await waiting
+        self.slow = False
 
     async def join(self) -> None:
-        async def moved() -> bool:
-            return not (await self.nodes[0].read("/admin/ring"))["pending"]
-
+        first = self.spare.seed = self.nodes[0]
         self.say(f"{self.spare.name} joins")
-        self.spare.start(self.nodes[0])
-        await self.spare.wait_ready()
+        await in_thread(self.spare.start)
         self.nodes.append(self.spare)
-        await self.nodes[0].commit(lambda statuses: statuses.get(self.spare.name) == "valid")
-        await self.wait_for_moves(f"{self.spare.name} has its partitions", moved)
+
+        await commit(first, lambda statuses: statuses.get(self.spare.name) == "valid")
+        what = f"{self.spare.name} has its partitions"
+        await self.wait_for_moves(what, lambda: not insist(first, "GET", "/admin/ring").json()["pending"])
 
     async def leave(self) -> None:
         node, asked = self.random.sample(self.nodes[:-1], 2)
-
-        async def ended() -> bool:
-            return node.has_ended()
-
         self.say(f"{node.name} leaves")
-        await asked.insist("POST", "/admin/cluster/leave", {"node": node.name})
-        await asked.commit(lambda statuses: statuses.get(node.name) != "valid")
-        await self.wait_for_moves(f"{node.name} has left", ended)
+        await in_thread(insist, asked, "POST", "/admin/cluster/leave", {"node": node.name})
+
+        await commit(asked, lambda statuses: statuses.get(node.name) != "valid")
+        await self.wait_for_moves(f"{node.name} has left", lambda: has_ended(node))
         self.nodes.remove(node)
 
     async def compare(self) -> None:
-        await self.settle()
+        await in_thread(settle, self.nodes)
         self.say("settled")
         print(f"   {'':14} {'acknowledged':>12} {'refused':>8} {'unknown':>8} {'value':>8}")
         for record in self.records:
@@ -494,7 +412,7 @@ class Trial:
             print(f"   {self.given_up} times an increment had no answer in time, and was repeated")
 
     async def run(self, updates: int, split_seconds: float, seconds_max: float) -> None:
-        await self.form()
+        await in_thread(self.prepare)
         self.say("no faults")
         async with self.load(pauses=False):
             await asyncio.sleep(CALM_SECONDS)
@@ -517,7 +435,7 @@ class Trial:
                 await asyncio.sleep(0.2)
         await self.compare()
         if self.acknowledged() < updates:
-            raise Incomplete(f"only {self.acknowledged()} of {updates} updates within {seconds_max:g} s")
+            raise Failure(f"only {self.acknowledged()} of {updates} updates within {seconds_max:g} s")
 
 
 def main() -> None:
@@ -533,21 +451,21 @@ def main() -> None:
     options = parser.parse_args()
     if not shutil.which(options.program):
         parser.error(f"{options.program} is not a program")
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     print(f"{options.nodes} nodes, seed {options.seed}", flush=True)
-    with tempfile.TemporaryDirectory(prefix="contention-") as directory:
-        nodes = [Node(options.program, Path(directory), number + 1) for number in range(options.nodes + 1)]
-        trial = Trial(nodes, options.seed, options.idempotency_keys)
+
+    Node.answer_seconds = ANSWER_SECONDS
+    with Testbed(options.program, patience=STEP_SECONDS) as testbed:
+        network = Network(testbed)
+        trial = Trial([network.add() for _ in range(options.nodes + 1)], options.seed, options.idempotency_keys)
+
         try:
-            with network(nodes):
-                asyncio.run(trial.run(options.updates, options.split_seconds, options.seconds_max))
-        except* (Incomplete, KeyboardInterrupt) as errors:
+            asyncio.run(trial.run(options.updates, options.split_seconds, options.seconds_max))
+        except* (Failure, KeyboardInterrupt) as errors:
             trial.good = False
             print(f"   INCOMPLETE: {str(errors.exceptions[0]) or 'interrupted'}")
         if options.logs:
             options.logs.mkdir(parents=True, exist_ok=True)
-            for log in Path(directory).glob("*.log"):
+            for log in testbed.directory.glob("*.log"):
                 shutil.copy(log, options.logs)
     trial.print_failures()
     trial.say("everything as acknowledged" if trial.good else "FAILED")

@@ -6,43 +6,31 @@ each keeps one copy. Linux only.
 """
 
 import argparse
-import http.client
 import json
-import os
 import random
-import re
 import statistics
 import subprocess
 import time
-import urllib.parse
-from pathlib import Path
 from typing import Any
+
+from nodes import JSON, Connection, Failure, cpu_seconds, memory_bytes
 
 IN_A_REQUEST, WORDS, ROUNDS, SEARCHES = 2000, 50_000, 5, 1000
 
 
 class Server:
     def __init__(self, url: str, pid: int, index: str) -> None:
-        self.address, self.pid, self.index = urllib.parse.urlsplit(url).netloc, pid, index
-        self.connect()
-
-    def connect(self) -> None:
-        self.connection = http.client.HTTPConnection(self.address, timeout=300)
+        self.connection, self.pid, self.index = Connection(url, 300), pid, index
 
     def ask(self, route: str, body: bytes | None = None, index: str | None = None) -> Any:
         path = f"/solr/{index or self.index}/{route}"
-        self.connection.request("POST" if body else "GET", path, body, {"content-type": "application/json"})
-        answer = self.connection.getresponse()
+        answer = self.connection.fresh().ask("POST" if body else "GET", path, body, JSON)
         if answer.status != 200:
-            raise RuntimeError(f"{self.address}{path}: {answer.read()!r:.300}")
-        return json.load(answer)
+            raise Failure(f"{self.connection.url}{path}: {answer}")
+        return answer.json()
 
     def cpu_seconds(self) -> float:
-        ticks = Path(f"/proc/{self.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]
-        return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
-
-    def resident_mb(self) -> float:
-        return int(re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{self.pid}/status").read_text())[0]) * 1024 / 1e6
+        return cpu_seconds(self.pid)
 
     def wait_until_idle(self) -> None:
         """Merging goes on after the last update."""
@@ -79,7 +67,6 @@ def search(draw: random.Random) -> str:
 
 
 def indexing_seconds(server: Server, bodies: list[bytes]) -> float:
-    server.connect()
     before = server.cpu_seconds()
     for body in bodies:
         server.ask("update", body)
@@ -89,7 +76,6 @@ def indexing_seconds(server: Server, bodies: list[bytes]) -> float:
 
 
 def search_ms(server: Server, seed: int) -> tuple[float, list[int]]:
-    server.connect()
     draw, before = random.Random(seed), server.cpu_seconds()
     found = [server.ask(search(draw))["response"]["numFound"] for _ in range(SEARCHES)]
     return (server.cpu_seconds() - before) * 1000 / SEARCHES, found
@@ -122,9 +108,9 @@ def main() -> None:
     # The first rounds warm both up.
     rounds = [[search_ms(server, seed) for server in servers] for seed in range(2 * ROUNDS)]
     if any(ours[1] != solrs[1] for ours, solrs in rounds):
-        raise RuntimeError("the two have found different numbers of documents")
+        raise Failure("the two have found different numbers of documents")
     show("CPU ms for a search", [statistics.median(one[side][0] for one in rounds[ROUNDS:]) for side in (0, 1)])
-    show("resident MB", [server.resident_mb() for server in servers])
+    show("resident MB", [memory_bytes(server.pid) / 1e6 for server in servers])
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 of what must be found in them. tests/process/cluster/stored.rs and tests/entities/stored.rs start today's program on
 copies of the samples that are kept.
 
-  scripts/stored-sample.py PROGRAM COMMIT [KIND]       writes tests/process/stored/COMMIT-*.{tar.gz,json}
+  tests/drills/stored_sample.py PROGRAM COMMIT [KIND]   writes tests/process/stored/COMMIT-*.{tar.gz,json}
 
 PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat` and `auction`,
 and `ledger` of tests/entities, must be in the same directory.
@@ -13,82 +13,32 @@ it, one was being given partitions, and one idempotency key got two ids on two s
 `groups` is three that were stopped in peace. All samples of one node also have backups of it.
 `link` is a source with a paused link, and its target, which lacks the last changes.
 Ports: PORT (24900) and the nine after it. It wants tar and faketime; nothing but Python's standard library."""
-import atexit, http.client, json, os, shutil, signal, subprocess, sys, tempfile, time, urllib.parse
+import json, os, shutil, signal, subprocess, sys, time, urllib.parse
+
+import nodes as drills
+from nodes import Testbed, once, wait_until as until
 
 PORT = int(os.environ.get("PORT", "24900"))
-PATIENCE_S = 60
 
 
-class Node:
-    def __init__(self, program, root, number, seed=None, settings=()):
-        self.program, self.name = program, "n%d" % number
-        self.data = os.path.join(root, self.name)
-        self.http, self.cluster = PORT + 2 * number, PORT + 2 * number + 1
-        self.seed, self.settings, self.process = seed, settings, None
+class Node(drills.Node):
+    answer_seconds, command_seconds = 20, 60
 
-    def start(self, ready=True, environment=None):
-        command = [self.program, "start", "--name", self.name, "--data-dir", self.data]
-        command += ["--http", "127.0.0.1:%d" % self.http, "--cluster", "127.0.0.1:%d" % self.cluster]
-        command += ["--join", "127.0.0.1:%d" % self.seed.cluster] if self.seed else []
-        for setting in self.settings:
-            command += ["--set", setting]
-        with open(self.data + ".log", "a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
-        atexit.register(self.kill)
-        until(self.name + " answers", lambda: self.status("/health/ready" if ready else "/health/live") == 200)
-
-    def kill(self):
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.wait()
-
-    def end(self, how):
-        self.process.send_signal(how)
-        self.process.wait(PATIENCE_S)
-
-    def ask(self, method, path, body=None, headers=None):
-        connection = http.client.HTTPConnection("127.0.0.1", self.http, timeout=20)
-        headers = dict(headers or {})
-        if isinstance(body, dict):
-            body = json.dumps(body)
-            headers["Content-Type"] = "application/json"
-        try:
-            connection.request(method, path, body, headers)
-            answer = connection.getresponse()
-            return answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read().decode()
-        finally:
-            connection.close()
+    def __init__(self, testbed, number, seed=None, settings=(), example=None):
+        addresses = ("127.0.0.1:%d" % (PORT + 2 * number), "127.0.0.1:%d" % (PORT + 2 * number + 1))
+        super().__init__(testbed, "n%d" % number, settings, seed, addresses=addresses)
+        if example:
+            self.program = os.path.join(os.path.dirname(self.program), example)
 
     def status(self, path):
-        try:
-            return self.ask("GET", path)[0]
-        except (OSError, http.client.HTTPException):
-            return None
-
-    def must(self, method, path, body=None, headers=None):
-        status, head, text = self.ask(method, path, body, headers)
-        if status >= 300:
-            raise SystemExit("%s %s %s: %d %s" % (self.name, method, path, status, text))
-        return head, text
-
-    def json(self, path):
-        return json.loads(self.must("GET", path)[1])
+        return self.ask("GET", path).status
 
     def send(self, user, text, key=None, query="", sender="bob"):
-        headers = {"Idempotency-Key": key} if key else {}
         path = "/chat/users/%s/messages%s" % (user, query)
-        return json.loads(self.must("POST", path, {"text": text, "from": sender}, headers)[1])["id"]
+        return self.must("POST", path, {"text": text, "from": sender}, once(key)).json()["id"]
 
     def put(self, path, value, headers=None):
         return self.must("PUT", path, value, {"Content-Type": "text/plain", **(headers or {})})
-
-
-def until(what, holds):
-    begun = time.monotonic()
-    while not holds():
-        if time.monotonic() - begun > PATIENCE_S:
-            raise SystemExit("not within %d s: %s" % (PATIENCE_S, what))
-        time.sleep(0.05)
 
 
 def log_of(node, user):
@@ -100,13 +50,14 @@ SHOWN = ("content-type", "link", "last-modified", "x-riak-meta-", "x-riak-index-
 
 def read(node, path):
     """Reads an object as a client sees it: its values, its context, and its metadata if it has a single value."""
-    status, head, text = node.ask("GET", path)
+    answer = node.ask("GET", path)
+    status, head, text = answer.status, answer.headers, answer.text
     if status == 404:
         return {"path": path, "values": [], "deleted": head.get("x-riak-deleted") == "true"}
     context = head["x-riak-vclock"]
     if status == 300:
         tags = text.split()[1:]
-        values = sorted(node.must("GET", "%s?vtag=%s" % (path, tag))[1] for tag in tags)
+        values = sorted(node.must("GET", "%s?vtag=%s" % (path, tag)).text for tag in tags)
         return {"path": path, "values": values, "context": context}
     described = {name: value for name, value in head.items() if name.startswith(SHOWN)}
     if len(text) > 1000:
@@ -139,9 +90,9 @@ def fill_kv(node):
         node.put(path, value, headers)
         if path not in paths:
             paths.append(path)
-    cli(node, "bucket-type", "create", "carts", "allow_mult=true", "n_val=3", "--activate")
-    cli(node, "bucket-type", "create", "once", "write_once=true", "--activate")
-    cli(node, "bucket-type", "create", "waiting", "n_val=2")
+    node.run("bucket-type", "create", "carts", "allow_mult=true", "n_val=3", "--activate")
+    node.run("bucket-type", "create", "once", "write_once=true", "--activate")
+    node.run("bucket-type", "create", "waiting", "n_val=2")
     until("all have the type", lambda: node.json("/admin/bucket-types/waiting")["stage"] == "ready")
     node.must("PUT", "/buckets/latest/props", {"props": {"last_write_wins": True, "n_val": 2}})
     node.must("PUT", "/buckets/both/props", {"props": {"allow_mult": True}})
@@ -156,7 +107,7 @@ def fill_kv(node):
         put("/buckets/latest/keys/k", value)
     put("/types/once/buckets/b/keys/k", "written once")
     put("/types/carts/buckets/b/keys/resolved", "old")
-    context = node.ask("GET", "/types/carts/buckets/b/keys/resolved")[1]["x-riak-vclock"]
+    context = node.ask("GET", "/types/carts/buckets/b/keys/resolved").headers["x-riak-vclock"]
     put("/types/carts/buckets/b/keys/resolved", "new", {"X-Riak-Vclock": context})
     for path in ("/buckets/fruit/keys/eaten", "/types/carts/buckets/b/keys/removed"):
         put(path, "deleted soon")
@@ -178,7 +129,7 @@ def without_run_details(answer: object) -> object:
 
 def fill_items(node: Node) -> list[str]:
     """Stores documents, items and users. Returns the paths that show them."""
-    cli(node, "search", "index", "create", "books")
+    node.run("search", "index", "create", "books")
     for change in (
         [{"id": name, "title_s": "first " + name, "sold_i": 1} for name in ("kept", "replaced", "updated", "deleted")],
         [{"id": "replaced", "title_s": "second"}],
@@ -196,7 +147,7 @@ def fill_items(node: Node) -> list[str]:
     node.must("PUT", "/admin/users/ann", {"roles": ["reader"]})
     node.must("POST", "/admin/users/ann/password", {"password": "correct horse"})
     node.must("POST", "/admin/users/ann/tokens", {"name": "app"})
-    cli(node, "user", "grant", "ann", "kv.put", "--on", "default/fruit")
+    node.run("user", "grant", "ann", "kv.put", "--on", "default/fruit")
     return [
         "/solr/books/select?q=*:*&sort=id+asc&omitHeader=true",
         "/search/index/books", "/notes/ann", "/notes/ann/milk", "/notes/ann/again", "/notes/ann/lasting", "/admin/users",
@@ -207,8 +158,8 @@ def datatype_path(kind: str, key: str) -> str:
     return f"/types/{kind}s/buckets/b/datatypes/{key}"
 
 
-def update(node: Node, kind: str, key: str, change: dict[str, object], once: str | None = None) -> None:
-    node.must("POST", datatype_path(kind, key) + "?w=all", change, {"Idempotency-Key": once} if once else {})
+def update(node: Node, kind: str, key: str, change: dict[str, object], once_key: str | None = None) -> None:
+    node.must("POST", datatype_path(kind, key) + "?w=all", change, once(once_key))
 
 
 def fill_datatypes(nodes: list[Node]) -> tuple[list[str], dict[str, str]]:
@@ -216,7 +167,7 @@ def fill_datatypes(nodes: list[Node]) -> tuple[list[str], dict[str, str]]:
     node = nodes[0]
     keys = {"counter": ["visits"], "set": ["small", "large", "again"], "gset": ["seen"], "hll": ["few", "many"], "map": ["ann"]}
     for kind in keys:
-        cli(node, "bucket-type", "create", kind + "s", "datatype=" + kind, "--activate")
+        node.run("bucket-type", "create", kind + "s", "datatype=" + kind, "--activate")
         until("all have the type", lambda: all(each.status(f"/types/{kind}s/props") == 200 for each in nodes))
 
     # An object remembers 32 updates. A map adds up the increments before those.
@@ -230,8 +181,8 @@ def fill_datatypes(nodes: list[Node]) -> tuple[list[str], dict[str, str]]:
     update(node, "map", "ann", {"update": {"name_register": "Anne", "gone_counter": 9, "home_map": home}})
     home = {"update": {"open_flag": "disable", "pets_set": {"remove": "eel"}}}
     update(node, "map", "ann", {"update": {"name_register": "Ann", "home_map": home}, "remove": ["gone_counter"]})
-    update(node, "map", "ann", {"update": {"logins_counter": 20}}, once="login-17")
-    update(node, "counter", "visits", {"increment": 2}, once="visit-17")
+    update(node, "map", "ann", {"update": {"logins_counter": 20}}, once_key="login-17")
+    update(node, "counter", "visits", {"increment": 2}, once_key="visit-17")
 
     update(node, "set", "small", {"add_all": ["eggs", "milk", "removed", "th\u00e9"]})
     update(node, "set", "small", {"remove": "removed"})
@@ -265,14 +216,9 @@ def fill_indexes(node: Node) -> list[str]:
     return ["/buckets/people/index/" + query for query in ("age_int/-9/99?return_terms=true", "city_bin/Oslo", "$bucket/_")]
 
 
-def back_up(node: Node, root: str) -> None:
+def back_up(node: Node) -> None:
     """Adds a backup to the sample. The first is full, and later ones have the changes."""
-    cli(node, "backup", os.path.join(root, "backups"))
-
-
-def cli(node, *arguments):
-    asked = ["--node", "http://127.0.0.1:%d" % node.http]
-    subprocess.run([node.program, *arguments, *asked], check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
+    node.run("backup", str(node.testbed.directory / "backups"))
 
 
 def found(node, paths, items, **more):
@@ -283,7 +229,7 @@ def found(node, paths, items, **more):
         "chat": {user: log_of(node, user) for user in ("ann", "keyed", "forgetful", "gone", "zo%C3%AB%2Fhome")},
         "users": node.json("/chat/users")["users"],
         "objects": [read(node, path) for path in paths],
-        "counters": {"/buckets/both/counters/visits": node.must("GET", "/buckets/both/counters/visits")[1]},
+        "counters": {"/buckets/both/counters/visits": node.must("GET", "/buckets/both/counters/visits").text},
         "json": {path: without_run_details(node.json(path)) for path in (
             "/buckets/latest/props", "/buckets/both/props", "/types/carts/props", "/types/once/props",
             "/admin/bucket-types/waiting", "/admin/settings/repair.items_per_second", "/admin/settings/chat.r", *items)},
@@ -291,7 +237,8 @@ def found(node, paths, items, **more):
     }
 
 
-def keep(root, out, nodes, what):
+def keep(out, nodes, what):
+    root = nodes[0].testbed.directory
     for node in nodes:
         shutil.rmtree(os.path.join(node.data, "store.rescue"), ignore_errors=True)
     directories = [node.name for node in nodes]
@@ -307,48 +254,47 @@ def keep(root, out, nodes, what):
 KV = ("cluster.ring_size=8", "kv.delete_mode=keep")
 
 
-def alone(program, root, out):
+def alone(testbed, out):
     # Let the oldest tombstone expire after a minute, so that the sample includes the row that records the expiry.
     settings = ("kv.tombstone_keep=1m", "kv.sweep_interval=1s", "kv.delete_delay=10ms", "cluster.ring_size=8")
-    node = Node(program, root, 1, settings=settings)
+    node = Node(testbed, 1, settings=settings)
     node.start()
     node.put("/buckets/fruit/keys/forgotten", "forgotten")
     node.must("DELETE", "/buckets/fruit/keys/forgotten")
     time.sleep(65)
-    node.end(signal.SIGTERM)
+    node.stop()
     node.settings = KV
     node.start()
-    cli(node, "set", "repair.items_per_second", "4321")
-    cli(node, "set", "chat.r", "one")
+    node.run("set", "repair.items_per_second", "4321")
+    node.run("set", "chat.r", "one")
     keyed, cursor = fill_chat(node)
     paths = fill_kv(node)
     datatypes, contexts = fill_datatypes([node])
-    back_up(node, root)
-    cli(node, "compact")  # what was written so far is then in tables
+    back_up(node)
+    node.run("compact")  # what was written so far is then in tables
     update(node, "set", "large", {"add": "after the first backup"})
     items = fill_items(node) + fill_indexes(node) + datatypes
-    back_up(node, root)
+    back_up(node)
     what = found(node, paths, items, keyed=keyed, cursor=cursor, contexts=contexts)
-    node.end(signal.SIGTERM)
-    keep(root, out, [node], what)
+    node.stop()
+    keep(out, [node], what)
 
 
-def cluster(program, root, out):
-    first = Node(program, root, 1, settings=KV)
+def cluster(testbed, out):
+    first = Node(testbed, 1, settings=KV)
     first.start()
-    second = Node(program, root, 2, seed=first, settings=KV)
-    second.start(ready=False)
-    join(first, 2)
+    second = Node(testbed, 2, seed=first, settings=KV)
+    join(second, first, 2)
     until("settled", lambda: all(settled(node) for node in (first, second)))
     # Keep the claimant running, because a third node joins at the end.
     claimant = first.json("/admin/members")["claimant"]
     stays, goes = (first, second) if claimant in (first.name, member(first, first.name)["id"]) else (second, first)
 
     # Two nodes independently assign different ids to one idempotency key.
-    goes.end(signal.SIGTERM)
+    goes.stop()
     until("the other is seen as down", lambda: member(stays, goes.name)["available"] == "down")
     ids = [stays.send("keyed", "twice", "twice", "?w=1&r=1")]
-    stays.end(signal.SIGTERM)
+    stays.stop()
     goes.start()
     until("the other is seen as down", lambda: member(goes, stays.name)["available"] == "down")
     until("it stands in for the other", lambda: goes.status("/chat/users/keyed/messages?r=1") == 200)
@@ -358,9 +304,9 @@ def cluster(program, root, out):
     until("one id", lambda: all([m["text"] for m in log_of(node, "keyed")].count("twice") == 1 for node in (stays, goes)))
     assert ids[0] != ids[1], ids
 
-    cli(stays, "set", "repair.items_per_second", "4321")
-    cli(stays, "set", "chat.r", "one")
-    cli(stays, "set", "handoff.bytes_per_second", "256KiB")
+    stays.run("set", "repair.items_per_second", "4321")
+    stays.run("set", "chat.r", "one")
+    stays.run("set", "handoff.bytes_per_second", "256KiB")
     keyed, cursor = fill_chat(stays)
     paths, items = fill_kv(stays), fill_items(stays)
     datatypes, contexts = fill_datatypes([stays, goes])
@@ -373,7 +319,7 @@ def cluster(program, root, out):
         paths.append(path)
 
     # Create hints by writing while a node is down.
-    goes.end(signal.SIGKILL)
+    goes.kill()
     until("the other is seen as down", lambda: member(stays, goes.name)["available"] == "down")
     for number in range(5):
         stays.send("ann", "hinted %d" % number)
@@ -387,9 +333,8 @@ def cluster(program, root, out):
     what["contexts"] = contexts
 
     # Create marks by writing to partitions that are being transferred.
-    third = Node(program, root, 3, seed=stays, settings=KV)
-    third.start(ready=False)
-    join(stays, 3)
+    third = Node(testbed, 3, seed=stays, settings=KV)
+    join(third, stays, 3)
     giving = lambda: any(each["kind"] == "ownership" and each["direction"] == "out" and each["bytes_sent"]
                          for each in stays.json("/admin/handoff")["running"])
     def caught():
@@ -405,32 +350,32 @@ def cluster(program, root, out):
         stays.put(path, "marked")
         what["objects"].append({"path": path, "values": ["marked"]})
     for node in (stays, third):
-        node.end(signal.SIGKILL)
+        node.kill()
     for node, row in ((stays, b"mark.0"), (stays, b"held.0"), (third, b"inbound.0")):
         assert row in journals(node), "%s has no row %s" % (node.name, row)
-    keep(root, out, sorted((stays, goes, third), key=lambda node: node.name), what)
+    keep(out, sorted((stays, goes, third), key=lambda node: node.name), what)
 
 
-def actors(program: str, root: str, out: str) -> None:
-    node = Node(os.path.join(os.path.dirname(program), "durable_chat"), root, 1, settings=KV)
+def actors(testbed: Testbed, out: str) -> None:
+    node = Node(testbed, 1, settings=KV, example="durable_chat")
     node.start()
     for user, text in (("ann", "one"), ("ann", "two"), ("zo%C3%AB", "three")):
         node.must("POST", "/log/" + user, text)
 
-    back_up(node, root)
+    back_up(node)
     what = {"json": {path: node.json(path) for path in ("/log/ann", "/log/zo%C3%AB")}}
-    node.end(signal.SIGKILL)
-    keep(root, out, [node], what)
+    node.kill()
+    keep(out, [node], what)
 
 
-def timers(program: str, root: str, out: str) -> None:
-    os.environ.pop("AUCTION_WEBHOOK", None)  # so the effect of a sale fails, and stays in the outbox
-    node = Node(os.path.join(os.path.dirname(program), "auction"), root, 1, settings=KV)
+def timers(testbed: Testbed, out: str) -> None:
+    testbed.environment.pop("AUCTION_WEBHOOK", None)  # so the effect of a sale fails, and stays in the outbox
+    node = Node(testbed, 1, settings=KV, example="auction")
     node.start()
 
     def auction(name: str, seconds: int, user: str) -> None:
         for step in ({"Open": {"seconds": seconds}}, {"Bid": {"price": 7, "user": user}}):
-            assert node.must("POST", "/auctions/" + name, step)[1] == "true"
+            assert node.must("POST", "/auctions/" + name, step).text == "true"
 
     auction("sold", 2, "ann")
     until("the winner is charged", lambda: node.json("/wallets/ann"))
@@ -438,11 +383,11 @@ def timers(program: str, root: str, out: str) -> None:
     due = time.monotonic() + 10
     auction("overdue", 10, "bob")
 
-    back_up(node, root)
+    back_up(node)
     what = {"json": {path: node.json(path) for path in ("/wallets/ann", "/wallets/cy")}}
-    node.end(signal.SIGKILL)
+    node.kill()
     assert time.monotonic() < due, "the timer may have fired"
-    keep(root, out, [node], what)
+    keep(out, [node], what)
 
 
 def probe(node: Node, key: str, token: int, *also: object) -> None:
@@ -460,7 +405,7 @@ def fill_entities(nodes: list[Node]) -> None:
         probe(node, "busy", token, {"publish": 599})
     probe(node, "deleted", 1, {"timer": 3_000_000_000_000})
     probe(node, "deleted", 2, "delete")
-    cli(node, "compact")
+    node.run("compact")
 
     probe(node, "k0", 48)
     probe(node, "large", 1, {"pad": 5000})
@@ -497,77 +442,77 @@ def set_overdue_timer(node: Node) -> float:
 def in_a_century() -> dict[str, str]:
     """The environment of a program whose clock is 100 years ahead."""
     library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
-    return {**os.environ, "LD_PRELOAD": library, "FAKETIME": "+100y", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    return {"LD_PRELOAD": library, "FAKETIME": "+100y", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
-def ledger(program: str, root: str, number: int, seed: Node | None = None) -> Node:
-    return Node(os.path.join(os.path.dirname(program), "ledger"), root, number, seed, ("cluster.ring_size=8",))
+def ledger(testbed: Testbed, number: int, seed: Node | None = None) -> Node:
+    return Node(testbed, number, seed, ("cluster.ring_size=8",), example="ledger")
 
 
-def entities(program: str, root: str, out: str) -> None:
-    node = ledger(program, root, 1)
+def entities(testbed: Testbed, out: str) -> None:
+    node = ledger(testbed, 1)
     node.start()
     probe(node, "first", 1)  # creates the groups
-    node.end(signal.SIGTERM)
+    node.stop()
 
     # The receipt of an idempotency key is kept for a day. These have to outlast the sample.
-    node.start(environment=in_a_century())
-    assert node.ask("POST", "/accounts/keyed/withdraw", {"cents": 5}, {"Idempotency-Key": "declined"})[0] == 409
+    node.own_environment = in_a_century()
+    node.start()
+    assert node.ask("POST", "/accounts/keyed/withdraw", {"cents": 5}, {"Idempotency-Key": "declined"}).status == 409
     node.must("POST", "/accounts/keyed/deposit", {"cents": 7}, {"Idempotency-Key": "paid"})
-    node.end(signal.SIGTERM)
+    node.stop()
 
+    node.own_environment = {}
     node.start()
     fill_entities([node])
     due = set_overdue_timer(node)
-    back_up(node, root)
+    back_up(node)
     what = found_entities(node)
-    node.end(signal.SIGKILL)
+    node.kill()
     assert time.monotonic() < due, "the timer may have fired"
-    keep(root, out, [node], what)
+    keep(out, [node], what)
 
 
-def groups(program: str, root: str, out: str) -> None:
-    nodes = [ledger(program, root, 1)]
+def groups(testbed: Testbed, out: str) -> None:
+    nodes = [ledger(testbed, 1)]
     nodes[0].start()
     probe(nodes[0], "first", 1)  # creates the groups, so that the joins change their voters
     for number in (2, 3):
-        nodes.append(ledger(program, root, number, nodes[0]))
-        nodes[-1].start(ready=False)
-        join(nodes[0], number)
+        nodes.append(ledger(testbed, number, nodes[0]))
+        join(nodes[-1], nodes[0], number)
         until("settled", lambda: all(settled(node) and member(node, nodes[-1].name)["id"] for node in nodes))
-    cli(nodes[0], "wait", "settled")
+    nodes[0].run("wait", "settled")
 
     fill_entities(nodes)
     due = set_overdue_timer(nodes[0])
     what = found_entities(nodes[0])
     for node in nodes:
-        node.end(signal.SIGTERM)
+        node.stop()
         assert node.process.returncode == 0
     assert time.monotonic() < due, "the timer may have fired"
-    keep(root, out, nodes, what)
+    keep(out, nodes, what)
 
 
 def exported(node: Node) -> list[object]:
-    command = [node.program, "export", "--node", f"http://127.0.0.1:{node.http}"]
-    return [json.loads(line) for line in subprocess.check_output(command, timeout=PATIENCE_S).splitlines()]
+    return [json.loads(line) for line in node.run("export").splitlines()]
 
 
-def link(program: str, root: str, out: str) -> None:
+def link(testbed: Testbed, out: str) -> None:
     # A link of chat never expires, and one of kv with this setting after nine years.
-    source, target = (Node(program, root, number, settings=(*KV, "kv.tombstone_keep=3650d")) for number in (1, 2))
+    source, target = (Node(testbed, number, settings=(*KV, "kv.tombstone_keep=3650d")) for number in (1, 2))
     source.start()
     target.start()
-    cli(source, "bucket-type", "create", "counters", "datatype=counter", "--activate")
-    cli(source, "replication", "add", "west", f"http://127.0.0.1:{target.http}", "--module", "chat", "--module", "kv")
+    source.run("bucket-type", "create", "counters", "datatype=counter", "--activate")
+    source.run("replication", "add", "west", target.url, "--module", "chat", "--module", "kv")
 
     for key in ("kept", "replaced", "deleted"):
         source.put(f"/buckets/fruit/keys/{key}?w=all", "confirmed")
     update(source, "counter", "visits", {"increment": 40})
     source.send("ann", "confirmed", query="?w=all")
-    cli(source, "replication", "wait", "west")
+    source.run("replication", "wait", "west")
 
     # The pause also keeps a test from sending to the address that the target has now.
-    cli(source, "replication", "pause", "west")
+    source.run("replication", "pause", "west")
     for key in ("replaced", "new"):
         source.put(f"/buckets/fruit/keys/{key}?w=all", "waiting")
     source.must("DELETE", "/buckets/fruit/keys/deleted?w=all")
@@ -576,10 +521,10 @@ def link(program: str, root: str, out: str) -> None:
 
     what = {"source": exported(source), "target": exported(target), "keys_waiting": {"chat": 1, "kv": 4}}
     for node in (source, target):
-        node.end(signal.SIGTERM)
+        node.stop()
         # Without this file a node does not know that it runs on a copy, where it would drop the marks of the changes.
         os.remove(os.path.join(node.data, "place"))
-    keep(root, out, [source, target], what)
+    keep(out, [source, target], what)
 
 
 def journals(node):
@@ -598,27 +543,24 @@ def settled(node):
     return seen["settled"] and all(each["status"] == "valid" and each["available"] == "up" for each in seen["members"])
 
 
-def join(node, members):
+def join(new, node, members):
+    new.spawn()
+    new.wait_ready("/health/live")
     until("its join is staged", lambda: len(node.json("/admin/members")["members"]) == members)
-    def committed():
-        planned = node.ask("POST", "/admin/cluster/plan")
-        whole = planned[0] == 200 and json.loads(planned[2])["changes"]
-        return whole and node.ask("POST", "/admin/cluster/commit")[0] == 200
-    until("its join is committed", committed)
+    node.commit(1)
 
 
 def main():
     if len(sys.argv) not in (3, 4):
         raise SystemExit(__doc__)
     program, commit = os.path.abspath(sys.argv[1]), sys.argv[2]
-    out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tests", "process", "stored", commit)
+    out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "process", "stored", commit)
     os.makedirs(os.path.dirname(out), exist_ok=True)
     for make in (alone, cluster, actors, timers, entities, groups, link):
         if len(sys.argv) == 4 and sys.argv[3] != make.__name__:
             continue
-        root = tempfile.mkdtemp(prefix="ringwork-sample-")
-        make(program, root, os.path.normpath("%s-%s" % (out, make.__name__)))
-        shutil.rmtree(root)
+        with Testbed(program) as testbed:
+            make(testbed, os.path.normpath("%s-%s" % (out, make.__name__)))
 
 
 main()

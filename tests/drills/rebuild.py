@@ -1,32 +1,45 @@
 #!/usr/bin/env python3
 """How fast a lost disk of one of three nodes is rebuilt, without requests and under load, and what requests notice.
 
-    scripts/rebuild.py target/release/ringwork [MESSAGES] [ROUNDS]
+    tests/drills/rebuild.py target/release/ringwork [MESSAGES] [ROUNDS]
 
 The load is a tenth of the sends that the three nodes can take, at the two nodes that keep their disks. Each round
 rebuilds the disk twice, and measures the load alone. Ends with 1 if the median rebuild under load has less than half of
 the speed without it, or if it doubles the p99 of sends.
 """
 
-import json
 import os
+import shutil
 import statistics
 import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from local_nodes import USERS, Node, bench, finish, wait_until
+from nodes import BENCH_USERS, Node, Testbed, bench, start_cluster
+
+SETTLED_WITHIN_SECONDS = 600
+
+
+def lose_disk(node: Node) -> None:
+    node.kill()
+    for entry in os.scandir(node.data):
+        if entry.name not in ("identity", "ring"):
+            (shutil.rmtree if entry.is_dir() else os.remove)(entry.path)
+    os.sync()
+
+    # The node has to find the others by its own files.
+    node.seed = None
+    node.start("--rebuild")
 
 
 def seconds_until_settled(node):
     begun = time.monotonic()
-    finish(node.settling())
+    node.wait_settled(SETTLED_WITHIN_SECONDS)
     return time.monotonic() - begun
 
 
 def measure(nodes, messages, rounds):
-    most = bench(nodes, "--prefill", messages // USERS)["answered_per_second"]
+    most = bench(nodes, "--prefill", messages // BENCH_USERS)["answered_per_second"]
     rate = round(most / 10)
     print(f"{messages} messages; the nodes take {most:.0f} sends a second, and the load is {rate}", flush=True)
 
@@ -35,13 +48,13 @@ def measure(nodes, messages, rounds):
 
     speeds, tails = [], []
     for _ in range(rounds):
-        nodes[2].lose_disk()
+        lose_disk(nodes[2])
         idle = seconds_until_settled(nodes[2])
 
         time.sleep(10)  # the rebuilt node builds its hash trees, which is not the normal state
         normal = statistics.median(p99_ms() for _ in range(5))
 
-        nodes[2].lose_disk()
+        lose_disk(nodes[2])
         with ThreadPoolExecutor(1) as waiter:
             settling, slices = waiter.submit(seconds_until_settled, nodes[2]), [p99_ms()]
             while not settling.done():
@@ -63,20 +76,9 @@ def main():
         sys.exit(__doc__)
     messages = int(sys.argv[2]) if len(sys.argv) > 2 else 1_000_000
     rounds = int(sys.argv[3]) if len(sys.argv) > 3 else 3
-    with tempfile.TemporaryDirectory() as directory:
-        nodes = [Node(os.path.abspath(sys.argv[1]), directory, f"n{number}") for number in (1, 2, 3)]
-        try:
-            nodes[0].start()
-            for node in nodes[1:]:
-                node.start("--join", nodes[0].cluster)
-            wait_until("three members", lambda: len(json.loads(nodes[0].ask("/admin/members"))["members"]) == 3)
-            finish(nodes[0].command("cluster", "plan"))
-            finish(nodes[0].command("cluster", "commit"))
-            finish(nodes[0].settling())
-            sys.exit(not measure(nodes, messages, rounds))
-        finally:
-            for node in nodes:
-                node.kill()
+    with Testbed(os.path.abspath(sys.argv[1])) as testbed:
+        nodes = start_cluster(testbed, 3, settle_seconds=SETTLED_WITHIN_SECONDS)
+        sys.exit(not measure(nodes, messages, rounds))
 
 
 if __name__ == "__main__":

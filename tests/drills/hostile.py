@@ -1,92 +1,58 @@
 #!/usr/bin/env python3
 """Attacks a closed node of this machine, as strangers could who reach its ports, while an honest client goes on.
 
-    scripts/hostile.py target/release/ringwork
+    tests/drills/hostile.py target/release/ringwork
 
 Each line says what was tried, how much memory and how many files it cost, and how the honest client was served. Needs
 20 000 open files (ulimit -n).
 """
 
-import http.client
-import json
 import os
 import random
 import select
 import socket
-import ssl
 import struct
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 
-HOST = "127.0.61.1"
-HTTP, CLUSTER = (HOST, 8098), (HOST, 8099)
+from nodes import Connection, Node, Testbed, create_certificates, free_address, memory_bytes
+
+HOST = "127.0.0.1"
+ADDRESSES = free_address(), free_address()
+HTTP, CLUSTER = ((HOST, int(address.partition(":")[2])) for address in ADDRESSES)
 MAGIC = b"\x91RWNET\r\n"
 
 
-class Node:
-    def __init__(self, program, directory):
-        certificates = f"{directory}/certificates"
-        subprocess.run(
-            [program, "cert", "create", f"n1={HOST}", "--out", certificates], check=True, stdout=subprocess.DEVNULL
-        )
-        self.log = f"{directory}/log"
-        command = [program, "start", "--name", "n1", "--data-dir", f"{directory}/data"]
-        command += ["--http", f"{HOST}:8098", "--cluster", f"{HOST}:8099", "--set", "security.required=true"]
-        command += ["--set", f"security.certificates={certificates}/n1"]
-        self.process = subprocess.Popen(command, stderr=open(self.log, "w"))
-        operator = f"{certificates}/operator"
-        self.access = ssl.create_default_context(cafile=f"{operator}/authority.pem")
-        self.access.load_cert_chain(f"{operator}/certificate.pem", f"{operator}/key.pem")
-        while self.process.poll() is None:
-            try:
-                client = self.client()
-                client.request("GET", "/health/ready")
-                if client.getresponse().status == 200:
-                    break
-            except OSError:
-                time.sleep(0.05)
+def resident_mib(node):
+    return memory_bytes(node.process.pid) / 2**20
 
-    def client(self):
-        return http.client.HTTPSConnection(*HTTP, context=self.access, timeout=10)
 
-    def resident_mib(self):
-        with open(f"/proc/{self.process.pid}/status") as status:
-            return next(int(line.split()[1]) / 1024 for line in status if line.startswith("VmRSS"))
-
-    def files(self):
-        return len(os.listdir(f"/proc/{self.process.pid}/fd"))
+def open_files(node):
+    return len(os.listdir(f"/proc/{node.process.pid}/fd"))
 
 
 def serve_honestly(node, over, answers):
-    client, body = node.client(), json.dumps({"text": "hello"})
+    client = Connection(node.url, 10, node.tls)
     while not over.is_set():
         begun = time.monotonic()
-        try:
-            client.request("POST", "/chat/users/ann/messages", body, {"content-type": "application/json"})
-            answer = client.getresponse()
-            answer.read()
-            answers.append((answer.status == 201, time.monotonic() - begun))
-        except OSError:
-            answers.append((False, time.monotonic() - begun))
-            client = node.client()
+        answer = client.ask("POST", "/chat/users/ann/messages", {"text": "hello"})
+        answers.append((answer.status == 201, time.monotonic() - begun))
         time.sleep(0.01)
 
 
 def attempt(node, what, attack):
     over, answers = threading.Event(), []
-    honest = threading.Thread(target=serve_honestly, args=(node, over, answers))
+    honest = threading.Thread(target=serve_honestly, args=(node, over, answers), daemon=True)
     honest.start()
-    memory, files = node.resident_mib(), node.files()
+    memory, files = resident_mib(node), open_files(node)
     found = attack()
     over.set()
     honest.join()
     served = sum(served for served, _ in answers)
     slowest = max(took for _, took in answers)
     print(
-        f"{what}: {found}; memory {node.resident_mib() - memory:+.1f} MiB, files {files} to {node.files()}; "
+        f"{what}: {found}; memory {resident_mib(node) - memory:+.1f} MiB, files {files} to {open_files(node)}; "
         f"honest client {served} of {len(answers)}, slowest {slowest:.2f} s",
         flush=True,
     )
@@ -147,7 +113,7 @@ def slow_heads(node, count, is_encrypted):
     for _ in range(count):
         stream = socket.create_connection(HTTP)
         if is_encrypted:
-            stream = node.access.wrap_socket(stream, server_hostname=HOST)
+            stream = node.tls.wrap_socket(stream, server_hostname=HOST)
         stream.send(b"GET /ping HTTP/1.1\r\nX: ")
         streams.append(stream)
     begun = time.monotonic()
@@ -164,8 +130,10 @@ def slow_heads(node, count, is_encrypted):
     return f"{count} connections, {len(streams)} left after {time.monotonic() - begun:.0f} s"
 
 
-with tempfile.TemporaryDirectory() as directory:
-    node = Node(sys.argv[1], directory)
+with Testbed(sys.argv[1]) as testbed:
+    certificates = create_certificates(testbed, "certificates", {"n1": HOST})
+    node = Node(testbed, "n1", addresses=ADDRESSES, certificates=certificates)
+    node.start()
     attempt(node, "a frame of 4 GiB announced", lambda: announced_length(0xFFFFFFFF, 10_000))
     attempt(node, "a greeting of 1 MiB and a byte announced", lambda: announced_length((1 << 20) + 1, 1000))
     attempt(node, "a frame of no bytes", lambda: announced_length(0, 1000))
@@ -175,9 +143,7 @@ with tempfile.TemporaryDirectory() as directory:
     attempt(node, "silence at the HTTP port", lambda: silence(HTTP, 8000))
     attempt(node, "a byte of a head each second, encrypted", lambda: slow_heads(node, 1024, True))
     attempt(node, "a byte of a head each second", lambda: slow_heads(node, 1024, False))
-    node.process.terminate()
-    code = node.process.wait()
-    with open(node.log) as log:
-        text = log.read()
+    code = node.stop()
+    text = node.log.read_text()
     print(f"panics: {text.count('panicked')}; the log has {len(text)} bytes; the node ended with {code}")
     sys.exit(code != 0 or "panicked" in text)
