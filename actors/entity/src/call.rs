@@ -1,6 +1,7 @@
 //! A call of an entity, from its sender to its method.
 //!
-//! Each module imports only from those before it: [`protocol`], [`encoding`], [`caller`], [`entity`], [`state`], [`inner_calls`], [`client`], [`context`], [`method`].
+//! Each module imports only from those before it: [`protocol`], [`encoding`], [`caller`], [`entity`], [`state`],
+//! [`inner_calls`], [`client`], [`context`], [`method`].
 
 pub(crate) mod caller;
 pub(crate) mod client;

@@ -1,4 +1,4 @@
-//! The Raft groups of a node, the actors that run them, and what operators do with them.
+//! The Raft groups of a node, the workers that run them, and what operators do with them.
 //!
 //! Each module imports only from those before it: [`node_state`], [`leader`], [`worker`], [`operate`], [`consensus`].
 

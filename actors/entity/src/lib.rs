@@ -9,7 +9,7 @@
 //! | `raft` | one replica of a group, without I/O |
 //! | `store` | what is stored, and where |
 //! | `call` | a call, from sender to method |
-//! | `group` | the groups of a node, the actors that run them, their creation, status and backups |
+//! | `group` | the groups of a node, the workers that run them, their creation, status and backups |
 //! | `service` | HTTP, the command line, registration |
 
 mod call;

@@ -182,6 +182,7 @@ impl Replica {
                     noraft::Message::RequestVoteReply { from: from.into(), term: term.into(), vote_granted };
                 self.step(&vote, input);
             }
+            // No pre-vote: the other voters still have a leader, and would refuse it.
             Body::Campaign { term } if term == self.term() => self.campaign(input),
             Body::Campaign { .. } => {}
             Body::Invite => self.send(from, node, Body::Accept),
@@ -206,6 +207,7 @@ impl Replica {
         if self.term() != self.record.term {
             self.leading = None;
             self.election.forget_leader();
+            // An election may be under way in the new term. Another campaign now would interrupt it.
             self.election.postpone(input);
         }
         let vote = (self.term(), self.raft.voted_for().map(u64::from));
@@ -236,18 +238,20 @@ impl Replica {
             sequence = 0;
         }
 
+        // An empty position keeps the leader from counting this replica for a commit before its copy is done.
         let last = if self.record.needs_copy { Position::default() } else { self.last() };
         let is_fit = input.fitness == Fitness::Fit;
         if !is_fit && input.may_tell_fitness {
             self.send(from, node, Body::Unfit(input.fitness));
         }
 
+        // Without `Body::Unfit`, only this flag keeps the leader from choosing an unfit successor.
         let may_lead = input.may_lead && (is_fit || input.may_tell_fitness);
         let acknowledgement = Acknowledgement { term: self.term(), sequence, last, may_lead };
         self.send(from, node, Body::Acknowledge(acknowledgement));
     }
 
-    /// Does what time and the situation ask for. `is_busy` says that a change of the leader would interrupt work.
+    /// Runs elections and changes of members. `is_busy` says that a change of the leader would interrupt work.
     pub(crate) fn tick(&mut self, input: ReplicaInput, is_busy: bool) {
         if self.leading.is_none() {
             if !planted(Mutant::NeverCampaignWhenIdle) || self.election.is_active() {
@@ -258,6 +262,7 @@ impl Replica {
             self.change_members(input);
             self.choose_successor(input, is_busy);
         } else {
+            // Step down. Nothing can be committed, and a leader would refuse the pre-votes of the others.
             self.restart(self.raft.log().clone());
         }
     }
@@ -269,6 +274,7 @@ impl Replica {
 
     /// `read` gets the rows of an entry from the disk.
     pub(crate) fn end_round(&mut self, input: ReplicaInput, read: &dyn Fn(u64) -> Option<Blob>) -> Output {
+        // In this order: `replicate` finds new followers and unreadable entries, which decide what is trimmed.
         self.replicate(input, read);
         self.checkpoint(input);
         self.take_output()
@@ -285,6 +291,7 @@ impl Replica {
             self.synced = self.last().index;
             self.applied_durably = self.applied;
         }
+        // Only synced entries are applied, so committed ones may have waited for this sync.
         is_synced && self.raft.commit_index().get() > self.applied
     }
 }

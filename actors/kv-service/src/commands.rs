@@ -325,6 +325,7 @@ async fn get(
     let quorums = [("r", &r), ("pr", &pr)];
     let of_tag = |vtag: &Option<String>| object.path(&[quorums[0], quorums[1], ("vtag", vtag)]);
     let answer = client.request(Method::GET, &of_tag(&vtag)?, &[ANY], None).await?;
+
     let degraded = answer.header(DEGRADED).is_some();
     let shown = |siblings: Vec<Value>| {
         let mut shown = json!({ "context": answer.header(CONTEXT), "siblings": siblings });
@@ -336,6 +337,7 @@ async fn get(
     if !object.node.json && answer.status != 404 {
         note_degraded(degraded, errors);
     }
+
     match answer.status {
         200 if object.node.json => write_line(output, &shown(vec![sibling(&answer)])),
         200 if terminal => write_line(output, &printable(&String::from_utf8_lossy(&answer.body))),
@@ -353,6 +355,7 @@ async fn get(
                     tags.join(", ")
                 )));
             }
+
             let mut siblings = Vec::new();
             for tag in &tags {
                 let one =
@@ -412,6 +415,7 @@ async fn put(
         (Some(value), None) => (Bytes::from(value), "text/plain"),
         (None, None) => return Err(CliError::Usage("give a value, or a file with --file".to_owned())),
     };
+
     let kind = content_type.unwrap_or_else(|| usual.to_owned());
     let mut headers = vec![("content-type", header("--content-type", &kind)?)];
     if let Some(context) = &context {
@@ -419,12 +423,14 @@ async fn put(
     }
     let indexes = index_headers(entries)?;
     headers.extend(indexes.iter().map(|(name, terms)| (name.as_str(), terms.as_str())));
+
     let path = object.path(&[("w", &w), ("pw", &pw)])?;
     let client = object.client()?;
     let answer = client.request_with(Method::PUT, &path, &headers, Some(value)).await?;
     if !answer.is_success() {
         return Err(client.refusal(&answer));
     }
+
     if let Some(siblings) = answer.header(SIBLINGS) {
         let (shown, siblings) = (object.shown(), printable(siblings));
         let _ = writeln!(

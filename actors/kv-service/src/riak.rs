@@ -127,8 +127,10 @@ pub(super) fn permission(route: &Route) -> Option<Needed> {
     }
     let ["buckets" | "types" | "riak" | "mapred", ..] = route.parts else { return None };
     let (get, put) = (route.method == Method::GET, route.method == Method::PUT);
+
     // An invalid path gets an error response for every user.
     let target = Target::of(route.path).unwrap_or(Target::Nowhere);
+
     let (action, bucket) = match &target {
         Target::Buckets(of) => return Some(Action::ListBuckets.on_type(of)),
         Target::TypeProps(of) => {
@@ -227,9 +229,11 @@ async fn try_answer(
             method
         }
     };
+
     let (get, put) = (method == Method::GET, method == Method::PUT);
     let (post, delete) = (method == Method::POST, method == Method::DELETE);
     let wrong_method = |allowed| Err(Fault::method(method.as_str(), allowed));
+
     match target {
         Target::Object(bucket, key) if get => object::get(&riak, request, &bucket, &key).await,
         Target::Object(bucket, key) if put || post => {

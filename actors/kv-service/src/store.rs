@@ -517,11 +517,13 @@ impl KvStore {
         self.statistics.deletes.add(self.now());
         let ends = self.ends(request.within);
         let (read, options) = request.quorums.delete(request.props)?;
+
         if let Some(key) = key
             && self.read_object(request.name, read.first, ends).await?.0.has_deleted(key)
         {
             return Ok(Deleted::Done { alone: false });
         }
+
         let Outlined { outline, degraded } = self.read_outline(request, read, ends).await?;
         let hides_older = matches!(request.props.conflicts(), Conflicts::Latest | Conflicts::Overwrite);
         if degraded && (outline.is_dead() || seen.is_none()) && (!hides_older || conditions.any()) {
@@ -530,11 +532,13 @@ impl KvStore {
         if outline.is_dead() && !degraded {
             return Ok(Deleted::NotFound);
         }
+
         let mut covers = seen.unwrap_or_else(|| outline.context());
         if request.props.conflicts() != Conflicts::Siblings {
             // This bucket never shows siblings of the tombstone, so none should remain stored.
             covers.merge(&outline.context());
         }
+
         let put = PutRequest { seen: covers, conditions, ..PutRequest::of(Content::tombstone()) };
         let done = self.write(request, put, key, options, ends).await?;
         self.wait_searchable(request.props, ends).await;

@@ -97,6 +97,7 @@ impl Question<Kv> for KvList {
             }
             Self::Names { bucket_type } => (names_of_type(bucket_type), 0),
         };
+
         if let Some(after) = after {
             let prefix = match &range.start {
                 Bound::Included(start) => start.get(..shown_from).unwrap_or_default(),
@@ -111,6 +112,7 @@ impl Question<Kv> for KvList {
                 range.start = Bound::Excluded(behind);
             }
         }
+
         let mut visited_bytes = 0;
         Ok(snapshot.scan(&range, Direction::Ascending, &mut |name, row| {
             let shown = name.get(shown_from..).unwrap_or_default();
@@ -118,6 +120,7 @@ impl Question<Kv> for KvList {
                 Some(standing) => visit(Seen::Row { routing_key: name, row: KvRow(shown.into(), standing) }),
                 None => visit(Seen::Nothing { key: shown }),
             };
+
             visited_bytes += row.len();
             if visited_bytes < VISITED_BYTES_MAX || flow == Flow::Break(()) {
                 return flow;

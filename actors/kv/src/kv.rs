@@ -290,6 +290,7 @@ impl Kv {
         let after = HybridTime(object.latest().0.saturating_add(1));
         let modified = turn.stamp_above(object.latest()).time.max(after);
         let counter = Counter::joined(object.siblings().map(|sibling| sibling.content));
+
         if let (Some(operation), Ok(counter)) = (&operation, &counter)
             && has_counted(&object, counter, operation)
         {
@@ -299,6 +300,7 @@ impl Kv {
             let flags = ReplyFlags { return_object: true, existed };
             return self.store(before, KvItem { name, object }, Conflicts::Siblings, flags, turn);
         }
+
         operation.iter().try_for_each(|operation| self.check_first(operation))?;
 
         let dot = turn.dot_unseen_by(&object.context());
@@ -309,6 +311,7 @@ impl Kv {
             // A key has no receipt while a member runs an earlier release.
             let is_under_key = !has_receipt
                 && operation.is_some_and(|operation| keyed.count_under_key(&mut counter, &operation, amount));
+
             match &operation {
                 _ if is_under_key => {}
                 // Another vnode may have counted the addition already. It can then be found there by its name.
@@ -317,22 +320,26 @@ impl Kv {
                 }
                 _ => counter.add(amount, dot)?,
             }
+
             if let Some(operation) = &operation {
                 remembered
                     .extend((!operation.again && !is_under_key).then(|| Remembered::request(operation)));
                 remembered.extend(operation.key.map(Remembered::counted));
                 keyed.add(operation, amount);
             }
+
             let mut content = Content { modified, ..counter.to_content() };
             content.remember(remembered);
             keyed.store_in(&mut content);
             Ok(content)
         });
+
         let content = match counted {
             Ok(content) => content,
             Err(CountRefusal::NoCounter) => return Ok(PutReply::Refused(PutRefusal::NoCounter)),
             Err(CountRefusal::TooMuch) => return Ok(PutReply::Refused(PutRefusal::CountTooMuch)),
         };
+
         let seen = object.context();
         if !object.put(content, &seen, dot, Conflicts::Siblings) {
             return Err(KvError::NoNewDot(name));

@@ -220,6 +220,7 @@ impl BucketProps {
             SyncOnWrite::One => "one",
             SyncOnWrite::All => "all",
         };
+
         let pairs = [
             ("allow_mult", json!(self.allow_mult)),
             ("basic_quorum", json!(self.basic_quorum)),
@@ -248,6 +249,7 @@ impl BucketProps {
         ];
         let mut all: Map<String, Value> =
             pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+
         if let Some(datatype) = self.datatype {
             all.insert("datatype".to_owned(), json!(datatype.word()));
             if datatype == Datatype::HyperLogLog {

@@ -173,6 +173,7 @@ impl Kv {
         if target_ms <= horizon_ms {
             return Ok(false);
         }
+
         let mut found = Vec::new();
         for which in [Dead::WithTombstones, Dead::Buried] {
             let mut of_kind = 0;
@@ -186,6 +187,7 @@ impl Kv {
         if horizon_ms == 0 && found.is_empty() && self.is_empty()? {
             return Ok(false);
         }
+
         found.sort_by_key(|(_, dead)| dead.latest);
         // Some objects that remain may have died in the same millisecond as the first of them, so the horizon is set
         // before it.
@@ -195,6 +197,7 @@ impl Kv {
             }
             None => (false, target_ms),
         };
+
         for (which, dead) in found.iter().take(REAPED_PER_TURN_MAX) {
             let found = self.load_if_readable(&dead.name)?;
             if let Some(item) = found.filter(|item| item.object.latest() == dead.latest) {
@@ -203,6 +206,7 @@ impl Kv {
             // The index row is also removed if its object no longer matches.
             rows::remove_dead(&self.store, *which, dead);
         }
+
         if through_ms > horizon_ms {
             rows::set_horizon(&self.store, through_ms);
         }

@@ -284,11 +284,13 @@ impl History {
             if let Some(Outcome::Read { seen: Seen::Writes { writes, .. }, .. }) = &record.outcome {
                 shown.extend(writes);
             }
+
             let Operation::Write { key, serial, w, .. } = &record.operation else { continue };
             let fresh = || WriteFacts { key: key.clone(), begun: record.begun, ..WriteFacts::default() };
             let facts = writes.entry(*serial).or_insert_with(fresh);
             facts.attempts += usize::from(!matches!(record.outcome, Some(Outcome::Refused(_))));
             facts.named |= matches!(&record.operation, Operation::Write { name: Some(_), .. });
+
             match &record.outcome {
                 Some(Outcome::Acknowledged { id, nodes }) => {
                     facts.possible = true;
@@ -310,6 +312,7 @@ impl History {
                 _ => facts.possible = true,
             }
         }
+
         for (serial, id) in shown {
             if let Some(facts) = writes.get_mut(serial) {
                 facts.ids.insert(id.clone());

@@ -172,11 +172,13 @@ impl Machine {
         around.network.power_on(self.number);
         around.trace.note(&format!("{} starts", self.name()));
         self.started_at.borrow_mut().push(self.clock.moment());
+
         let mut builder = Node::builder(self.options(around, seeds));
         if !around.plan.faults.is_empty() && around.plan.seed % 4 < 2 {
             builder = builder.scrub_every(COMPARE_EVERY, SCRUB_BYTES_PER_SECOND);
         }
         let builder = around.service.host(builder);
+
         let handles: Rc<RefCell<ProcessHandles>> = Rc::default();
         let (ours, service, rebuild) = (handles.clone(), around.service.clone(), self.rebuild.clone());
         let host = Host::start(async move {
@@ -185,6 +187,7 @@ impl Machine {
                 Err(error) => return ours.borrow_mut().ended = Some(format!("it cannot start: {error}")),
             };
             rebuild.set(false);
+
             let (stop, stopped) = oneshot::channel();
             {
                 let mut handles = ours.borrow_mut();
@@ -192,9 +195,11 @@ impl Machine {
                 handles.administration = Some(node.administration());
                 handles.stop = Some(stop);
             }
+
             wait_for_members(&node).await;
             let face = service.face(&node).await;
             ours.borrow_mut().face = Some(face);
+
             let core = node.core().clone();
             let why = tokio::select! {
                 biased;
@@ -204,6 +209,7 @@ impl Machine {
                     Ending::Failed(why) | Ending::Departed(why) => why,
                 },
             };
+
             ours.borrow_mut().face = None;
             let stopped = node.stop(Duration::from_secs(5)).await;
             ours.borrow_mut().ended = Some(match stopped {
@@ -211,6 +217,7 @@ impl Machine {
                 Err(error) => format!("{why}; and {error}"),
             });
         });
+
         self.note_unwell(false);
         *self.process.borrow_mut() = Some(Process { host, pace: Cell::new(Pace::Running), handles });
     }

@@ -220,6 +220,7 @@ impl Inner {
                 if !held || self.is_cut(from, to) {
                     continue;
                 }
+
                 let cut = mended.get(&(from, to)).map(|since| now() - *since);
                 // Half retransmit soon, so that quick and slow recoveries from a cut are equally likely.
                 let drawn = self.draw.below(1000);
@@ -230,8 +231,10 @@ impl Inner {
                 };
                 let pause = within.mul_f64((drawn % 500) as f64 / 500.0);
                 let due = now() + self.travel(from, to) + pause;
+
                 let Some(connection) = self.connections.get_mut(&number) else { continue };
                 let pipe = &mut connection.pipes[side];
+                // A connection keeps its order, so held packets must not arrive before earlier ones.
                 let due = pipe.last.map_or(due, |last| last.max(due));
                 pipe.packets
                     .iter_mut()
@@ -243,6 +246,7 @@ impl Inner {
                 }
             }
         }
+
         self.dialling.drain(..).for_each(Waker::wake);
     }
 }
@@ -535,6 +539,7 @@ impl AsyncRead for SimulatedStream {
             };
             let reset = connection.reset[this.side];
             let pipe = &mut connection.pipes[1 - this.side];
+
             let mut read = false;
             while let Some((Some(due), bytes)) = pipe.packets.front_mut()
                 && *due <= now
@@ -553,6 +558,7 @@ impl AsyncRead for SimulatedStream {
                     pipe.packets.pop_front();
                 }
             }
+
             if read {
                 pipe.writer.take().into_iter().for_each(Waker::wake);
                 return Poll::Ready(Ok(()));
@@ -560,10 +566,12 @@ impl AsyncRead for SimulatedStream {
             if reset.is_some_and(|at| at <= now) {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
+
             pipe.reader = Some(cx.waker().clone());
             let due = pipe.packets.front().and_then(|(due, _)| *due);
             due.into_iter().chain(reset).min()
         };
+
         if let Some(at) = alarm {
             this.set_alarm(at, cx);
         }

@@ -75,6 +75,7 @@ impl Plan {
             1 => Durability::Os,
             _ => Durability::Interval(Duration::from_secs(1)),
         };
+
         let mut faults: Vec<&'static str> = faults::all().iter().map(|fault| fault.name()).collect();
         let share = 2 + draw.below(4);
         // Each kind has its own random generator, so that adding a kind does not affect the others.
@@ -83,9 +84,11 @@ impl Plan {
             // This mode guarantees nothing on power loss.
             faults.retain(|name| *name != "power-loss");
         }
+
         let skew_max = if draw.one_in(3) { 200_000 } else { 500 };
         let skews_ms =
             (0..founders + spares).map(|_| draw.below(skew_max * 2 + 1) as i64 - skew_max as i64).collect();
+
         let mut plan = Self {
             seed,
             service: choose(&mut draw),
@@ -115,6 +118,7 @@ impl Plan {
                 [Draw::from_seed(seed ^ hash_of("rebuild")).below(3) as usize],
             skews_ms,
         };
+
         if plan.churn {
             plan.transfer_bytes_per_second = Some(1_000 + draw.below(8_000));
             plan.spares = plan.spares.max(1);

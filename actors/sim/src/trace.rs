@@ -48,15 +48,18 @@ impl Trace {
         if inner.text.is_none() {
             return;
         }
+
         let mut words = String::new();
         if bytes.is_empty() {
             words.push_str("hangs up");
         }
+        // A frame can span packets, so its beginning is kept until the rest is sent.
         let rest = inner.rests.entry((connection, from)).or_default();
         rest.extend_from_slice(bytes);
         if rest.starts_with(ringwork_core::wire::handshake::MAGIC.as_ref()) {
             let _ = rest.split_to(ringwork_core::wire::handshake::MAGIC.len());
         }
+
         while let Ok(Some(frame)) = FrameDecoder::new(FRAME_BYTES_MAX).decode(rest) {
             let header = frame.header;
             let family = match header.family {
@@ -72,6 +75,7 @@ impl Trace {
             let (kind, request, length) = (header.kind, header.request, frame.body.len());
             let _ = write!(words, "{kind:?} {family} #{request} {length} B; ");
         }
+
         let line = format!("{} n{from} -> n{to} [{connection}] {words}", inner.time());
         inner.text.iter_mut().for_each(|text| text.push(line.clone()));
     }

@@ -108,15 +108,18 @@ impl World {
         let begun = Instant::now();
         let network = SimulatedNetwork::new(plan.seed ^ 0x6e65_7477, trace.clone());
         let skew = |number: u8| plan.skews_ms.get(usize::from(number) - 1).copied().unwrap_or(0);
+
         let machines: Vec<Machine> =
             (1..=plan.nodes()).map(|number| Machine::new(number, skew(number))).collect();
         for machine in &machines {
             machine.disk.faults.usual_ms.store(plan.commit_ms, std::sync::atomic::Ordering::Relaxed);
         }
+
         let members_change =
             plan.faults.iter().any(|name| ["membership", "gone", "removed-alive"].contains(name));
         let unsynced_at_most = plan.unsynced_at_most();
         let history = History { members_change, unsynced_at_most, ..History::of(&plan) };
+
         Rc::new(Self {
             machines,
             history: RefCell::new(history),
@@ -355,6 +358,7 @@ impl World {
             if machine.core().is_some_and(|core| core.is_outside()) {
                 return Some(format!("n{number} is no member"));
             }
+
             let Some(status) = self.status(*number) else { return Some(format!("n{number} says nothing")) };
             if !status.ring_ready {
                 return Some(self.waits(*number, &status.waiting_for, &expected));
@@ -365,6 +369,7 @@ impl World {
             if let Some(member) = status.members.iter().find(not_up) {
                 return Some(format!("n{number} sees {} as {:?}", member.name, member.available));
             }
+
             if let Some(first) = &first
                 && (first.epoch, &first.cluster) != (status.epoch, &status.cluster)
             {
@@ -388,19 +393,23 @@ impl World {
             }
         }
         clients.extend(self.further_clients(&stopped));
+
         let supervisor = tokio::task::spawn_local(self.clone().supervise());
         let availability = tokio::task::spawn_local(self.clone().watch_availability());
         let faults = tokio::task::spawn_local(self.clone().faults());
+
         let ends = self.now() + self.plan().faults_for;
         let mut violations = Vec::new();
         while self.now() < ends && violations.is_empty() {
             sleep(LOOK_EVERY).await;
             violations.extend(self.look(invariants));
         }
+
         self.around.faults_on.set(false);
         self.faults_over.notify_waiters();
         let _ = faults.await;
         self.heal();
+
         // The load continues during healing and a little longer: writes from this phase must be visible immediately.
         let whole = timeout(WITHIN, async {
             while !self.is_whole() {
@@ -412,15 +421,18 @@ impl World {
             let why = self.not_whole().unwrap_or_default();
             violations.push(format!("healing: not whole within {WITHIN:?} of the last fault: {why}"));
         }
+
         let ends = self.now() + Duration::from_secs(2);
         while self.now() < ends && violations.is_empty() {
             sleep(LOOK_EVERY).await;
             violations.extend(self.look(invariants));
         }
+
         stopped.set(true);
         for client in clients {
             let _ = client.await;
         }
+
         let end = if violations.is_empty() {
             self.final_check(invariants, &mut violations).await
         } else {
@@ -433,6 +445,7 @@ impl World {
                 }
             }
         }
+
         supervisor.abort();
         availability.abort();
         violations
@@ -628,11 +641,13 @@ impl World {
             records.push(record);
             records.len() - 1
         };
+
         let places = self.places(node, operation.key());
         self.note(&format!("#{number} at n{node} within {within:?}: {operation:?}; it would ask {places}"));
         let key = operation.key().to_owned();
         let outcome = self.machine(node).ask(operation, within).await;
         self.note(&format!("#{number} ends: {outcome:?}"));
+
         // Use the views of all nodes: a holder can confirm for a partition before it learns that it holds it.
         let views: Vec<Vec<(u16, String)>> =
             self.serving().into_iter().map(|other| self.asked_places(other, &key)).collect();

@@ -265,6 +265,7 @@ impl Caller {
                 Some(route) => self.attempt(group, route, &task, begun + within).await,
                 None => Err(Fault::NotLeader),
             };
+
             match (answer, &mut task) {
                 (Ok(reply), _) => return Ok(reply),
                 (Err(Fault::Error(error)), _) if error.is_final() => return Err(error),
@@ -306,6 +307,8 @@ impl Caller {
             }
             pause = (pause * 2).min(SEARCH_EVERY);
         };
+
+        // If an attempt may have taken effect, any other error would wrongly say that nothing has changed.
         Err(if may_be_done && !planted(Mutant::RefuseAfterProposal) { EntityError::Unknown } else { error })
     }
 

@@ -23,7 +23,7 @@ pub trait State: Default + Value {}
 #[diagnostic::do_not_recommend]
 impl<T: Default + Value> State for T {}
 
-/// A struct with one value for each key. [`entity`](macro@crate::call::entity) implements it.
+/// A struct with one value for each key. [`entity`](macro@crate::entity) implements it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no entity: put `#[ringwork::entity(\"name\")]` on its `impl`"
 )]

@@ -41,7 +41,7 @@ pub(crate) struct Summary {
     pub(crate) damaged: usize,
 }
 
-/// What shows that a disk was rolled back: see [`Progress`].
+/// Detects that a disk was rolled back: see [`Progress`].
 #[derive(Default)]
 pub(crate) struct RollbackDetector {
     pub(crate) own: Progress,

@@ -184,7 +184,7 @@ pub(crate) struct GroupWorker {
 }
 
 impl GroupWorker {
-    /// Starts the actor on this thread.
+    /// Starts the worker on this thread.
     pub(crate) fn start(
         local: Arc<NodeState>,
         number: usize,
@@ -364,6 +364,7 @@ impl GroupWorker {
             log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups.len()) * 1024,
             target: Some(state.target().key()),
         };
+
         let before = std::mem::replace(&mut self.round_input, now);
         let now = &self.round_input;
 
@@ -375,6 +376,7 @@ impl GroupWorker {
             has_other_versions = versions != self.versions.0;
             self.versions = (versions, Arc::downgrade(&metadata));
         }
+
         if before.target != now.target || has_other_versions {
             for group in groups.skip(self.number).step_by(node.spawner.shard_count()) {
                 let mut intended = placement::intended(state, group, copies);
@@ -382,15 +384,18 @@ impl GroupWorker {
                 self.groups.entry(group).or_default().intended = intended;
             }
         }
+
         for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {
             self.changes.push((Change::Reconnected(*member), None));
         }
+
         let has_other_fitness = before.fitness != now.fitness
             || now.fitness != Fitness::Fit && before.may_tell_fitness != now.may_tell_fitness;
         if has_other_fitness {
             // A leader learns of it with the next acknowledgement.
             self.groups.values_mut().for_each(|group| group.is_doubted = true);
         }
+
         if before.disk != now.disk || self.is_tick_due {
             // Before any further message is read.
             let replicas = self.groups.values_mut().filter_map(|group| group.replica.as_mut());
@@ -398,6 +403,7 @@ impl GroupWorker {
                 .filter(|it| it.record().disk != disk)
                 .for_each(|it| it.retire(self.local.random(), disk));
         }
+
         has_other_fitness
             || (before.target, &before.reachable, before.disk) != (now.target, &now.reachable, now.disk)
     }

@@ -89,6 +89,7 @@ impl Replica {
         match self.election.leader {
             Some((_, leader)) if leader == node => self.doubt(now),
             Some(_) => {}
+            // The node may complete a majority, so do not wait for the pause after the last campaign.
             None => self.election.succeed(),
         }
         for (id, _) in self.config.clone().all().filter(|(_, other)| *other == node) {
@@ -117,8 +118,10 @@ impl Replica {
         if self.election.leader.is_some() || !self.config.is_voter(self.id()) {
             return;
         }
+
         let own = self.nodes[&self.id()];
         let is_fit = input.may_lead && input.fitness == Fitness::Fit;
+        // A replica that is unfit, or may not lead, waits for all intended nodes in reach.
         let before = input.intended.iter().take_while(|node| **node != own || !is_fit);
         let rank = before.filter(|node| input.reachable.contains(node)).count() as u32;
         if input.now < *self.election.campaign_at.get_or_insert(input.now + STAGGER * rank) {
@@ -135,11 +138,15 @@ impl Replica {
 
     /// Answers a request for a pre-vote.
     pub(super) fn consider(&mut self, from: ReplicaId, node: NodeId, last: Position, input: ReplicaInput) {
+        // A leader asks for a pre-vote only after it has stepped down.
         if self.election.leader.is_some_and(|(leader, _)| leader == from) {
             self.election.forget_leader();
         }
+
+        // There are no heartbeats, so this request may be the first sign that the leader has failed.
         self.watch_leader(input);
         self.doubt(input.now);
+        // If this replica leads, an append makes the sender follow it again.
         self.probe(from);
         if self.leader().is_some() || last < self.last() {
             return;
@@ -155,6 +162,7 @@ impl Replica {
     }
 
     pub(super) fn count_pre_vote(&mut self, from: ReplicaId, input: ReplicaInput) {
+        // A late answer must not start a campaign after the pre-vote has ended.
         if self.election.pre_votes.is_empty() {
             return;
         }
@@ -165,6 +173,7 @@ impl Replica {
     }
 
     pub(super) fn campaign(&mut self, input: ReplicaInput) {
+        // A leader serves calls and copies from its rows, so they must be complete.
         if self.record.needs_copy {
             return;
         }

@@ -123,6 +123,7 @@ impl Replica {
     pub(crate) fn propose(&mut self, rows: Blob) -> Ticket {
         debug_assert!(self.may_serve(), "only a leader proposes");
         let index = self.raft.propose_command().index.get();
+        // `replicate` builds the appends, so those of the library are not needed.
         *self.raft.actions_mut() = Default::default();
         self.store(index, Entry::Rows(rows));
         Ticket { index, sequence: 0 }
@@ -134,6 +135,7 @@ impl Replica {
         let Some(leading) = self.leading.as_mut().filter(|_| !planted(Mutant::ReadWithoutMajority)) else {
             return Ticket::default();
         };
+        // Only an append that is sent after the read has arrived shows that no other leader was elected before it.
         leading.wanted_sequence = leading.sequence + 1;
         Ticket { index: 0, sequence: leading.wanted_sequence }
     }
@@ -194,6 +196,7 @@ impl Replica {
         let own_last = self.last().index;
         let leading = self.leading.as_mut().filter(|_| is_current);
         let Some(follower) = leading.and_then(|leading| leading.followers.get_mut(&from)) else { return };
+        // An announcement belongs to one acknowledgement. Take it first, so that it is dropped with an outdated one.
         let fitness = std::mem::take(&mut follower.announced_fitness);
         if sequence <= follower.acknowledged_sequence {
             return;
@@ -242,6 +245,7 @@ impl Replica {
                 leading.unreadable = self.applied;
                 continue;
             };
+
             leading.sequence = append.sequence;
             follower.sent_sequence = append.sequence;
             if !append.entries.is_empty() {
@@ -271,6 +275,7 @@ impl Replica {
         is_spared: bool,
         read: &dyn Fn(u64) -> Option<Blob>,
     ) -> Option<Append> {
+        // The log may be trimmed beyond a follower that must copy, so its append begins at the end.
         let index = if follower.must_copy { self.last().index } else { follower.previous };
         let previous = Position { term: self.raft.log().entries().get_term(index.into())?.get(), index };
 
@@ -281,6 +286,7 @@ impl Replica {
         } else {
             knobs::bound("entries of an append", APPEND_ENTRIES_MAX) + 1
         };
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in (index + 1..=self.last().index).take(count) {

@@ -104,6 +104,7 @@ impl Replica {
 
     pub(super) fn store(&mut self, index: u64, entry: Entry) {
         debug_assert_eq!(index, self.indexes().end() + 1, "the log has no gaps");
+        // Raft uses new members as soon as they are in the log, before their commit.
         if let Entry::Config(config) = &entry {
             self.config = config.clone();
         }
@@ -136,11 +137,14 @@ impl Replica {
     }
 
     pub(super) fn append(&mut self, from: ReplicaId, mut append: Append, input: ReplicaInput) {
+        // The copy will replace the log, so take no entries and no commit until then.
         if self.record.needs_copy {
             append = Append { previous: self.last(), entries: Vec::new(), commit: 0, ..append };
         }
+
         let outlines = append.entries.iter().map(|entry| self.outline(entry));
         let entries = LogEntries::from_iter(append.previous.into(), outlines);
+        // Compare now: `step` adds the entries to the library's log.
         let known = entries.iter_with_positions().take_while(|(at, _)| self.contains((*at).into())).count();
         let fits = self.contains(append.previous);
 
@@ -155,6 +159,7 @@ impl Replica {
             );
         }
 
+        // A late or repeated append must not remove the entries after it. They may have been acknowledged.
         let has_news = fits && known < append.entries.len();
         let kept = if has_news { append.previous.index + known as u64 } else { self.last().index };
         self.truncate(kept);
@@ -190,6 +195,7 @@ impl Replica {
 
     pub(super) fn is_config_committed(&self) -> bool {
         let applied = self.raft.log().get_position_and_config(self.applied.into());
+        // Compare addresses, because an earlier entry can have equal members.
         applied.is_some_and(|(_, config)| std::ptr::eq(config, self.raft.config()))
     }
 
@@ -210,6 +216,7 @@ impl Replica {
                 .max(leading.unreadable)
                 .max(base + self.payloads.sizes.iter().take_while(is_excess).count() as u64);
         }
+
         let uncached = needed_after.max(self.applied.saturating_sub(CACHED_ENTRIES_MAX));
         while let Some(oldest) = self.payloads.cached.first_entry().filter(|oldest| *oldest.key() <= uncached)
         {
@@ -219,8 +226,10 @@ impl Replica {
         // New rows need the entries that were applied while they were copied.
         let waits_for_rows =
             input.has_damaged_rows && self.payloads.bytes < input.log_bytes_max * CATCHING_UP_TIMES;
+        // A crash can lose rows that are not synced. Their entries must stay, so that they can be applied again.
         let trim = if waits_for_rows { base } else { self.trim.min(self.applied_durably) };
         let trim = trim.clamp(base, base + TRIMMED_AT_A_TIME_MAX);
+
         let is_large = self.payloads.bytes > CHECKPOINT_BYTES;
         let is_urgent = self.leading.as_ref().is_some_and(|leading| leading.unreadable > base);
         self.has_new_record |= is_urgent;
@@ -309,6 +318,7 @@ impl Replica {
         self.record.needs_copy = false;
         (self.record.applied, self.applied, self.applied_durably) = (base.index, base.index, base.index);
 
+        // `load` forgets the leader. The ping makes the leader send the entries after the copy at once.
         let leader = self.election.leader();
         self.load([]);
         self.save();

@@ -39,6 +39,7 @@ impl Replica {
 
     fn has_caught_up(&self, id: ReplicaId, node: NodeId, input: ReplicaInput) -> bool {
         let matched = self.follower(id).map_or(0, |follower| follower.matched);
+        // In a short log, a follower that has acknowledged nothing would also be within the lag.
         matched > 0 && matched + LAG_MAX >= self.last().index && self.answers(id, node, input)
     }
 
@@ -70,6 +71,7 @@ impl Replica {
         }
         self.invite(&lacking, input.now);
 
+        // New nodes begin as learners. As voters they could hold up commits until they have caught up.
         let voters = self.config.voters.clone();
         if learners != self.config.learners {
             return self.propose_config(Config { voters, new_voters: Members::new(), learners }, input);
@@ -79,6 +81,7 @@ impl Replica {
             lacking.is_empty() && learners.iter().all(|(id, node)| self.has_caught_up(*id, *node, input));
         staying.append(&mut learners);
         let joint = Config { voters, new_voters: staying, learners };
+        // The joint members commit only with a majority of both sets. Without those, the group would stop.
         if are_ready
             && joint.new_voters != joint.voters
             && joint.has_majority(|id, node| self.answers(id, node, input))
@@ -90,6 +93,7 @@ impl Replica {
     fn invite(&mut self, nodes: &[NodeId], now: Moment) {
         if let Some(leading) = self.leading.as_mut().filter(|leading| now >= leading.invite_at) {
             leading.invite_at = now + RESEND_AFTER;
+            // The id of the replica is not known until the node accepts.
             nodes.iter().for_each(|node| self.send(0, *node, Body::Invite));
         }
     }
@@ -143,6 +147,7 @@ impl Replica {
 
         let Some(leading) = &mut self.leading else { return };
         let now = input.now;
+        // No calls are taken while there is a successor, so an attempt that does not succeed must end.
         if leading.successor.take_if(|(_, since)| now > *since + PASS_ON_WITHIN + input.slack).is_some() {
             leading.since = now;
         }
@@ -155,6 +160,7 @@ impl Replica {
     /// Tells the successor to campaign, once it has the whole log. `is_drained` says that all calls have their replies.
     pub(crate) fn pass_on(&mut self, is_drained: bool, now: Moment) {
         let Some((id, since)) = self.leading.as_ref().and_then(|leading| leading.successor) else { return };
+        // With a shorter log, the successor would not get the votes of the replicas that have all entries.
         let has_all = self.follower(id).is_some_and(|follower| follower.matched == self.last().index);
         if has_all && (is_drained || now > since + DRAIN_WITHIN) {
             self.send(id, self.nodes[&id], Body::Campaign { term: self.term() });

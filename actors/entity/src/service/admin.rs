@@ -82,7 +82,9 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
 
 pub(crate) fn describe(api: &mut Api) {
     let key = || text(1, KEY_BYTES_MAX);
+
     api.route(&format!("GET {STATUS}"), "The groups of entities").answers::<EntityStatus>(200);
+
     api.route(&format!("GET {KEYS}"), "The keys of an entity")
         .needs("entity", text(1, 32), "Its name")
         .query("prefix", key(), "How the keys begin")
@@ -102,9 +104,11 @@ pub(crate) fn describe(api: &mut Api) {
         .needs("entity", text(1, 32), "Its name")
         .needs("key", key(), "The key")
         .answers::<Value>(200);
+
     api.route(&format!("POST {RECOVER}"), "Restarts the groups that are lost")
         .takes::<RecoverOrder>()
         .answers::<Vec<RecoveredGroup>>(200);
+
     api.route(&format!("POST {SNAPSHOT}"), "Takes the snapshot for a backup").answers::<Value>(200);
     api.route(&format!("POST {RESTORE}"), "Begins or finishes a restore")
         .takes::<RestoreOrder>()

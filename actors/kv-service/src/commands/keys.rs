@@ -33,12 +33,14 @@ pub(super) async fn print_list(
     let mut parameters = vec![(many, "stream".to_owned())];
     parameters.extend(timeout.map(|timeout| ("timeout", timeout.as_millis().to_string())));
     let path = format!("{path}{}", query_string(&parameters));
+
     let no_list = || {
         CliError::Failed(format!(
             "{} did not return a list of {many}; is this a ringwork node?",
             client.url()
         ))
     };
+
     let mut stream = client.open_stream(&path, &[]).await?.ok_or_else(no_list)?;
     let mut rest = BytesMut::new();
     while let Some(piece) = stream.next(SILENCE_MAX).await? {
@@ -55,10 +57,12 @@ pub(super) async fn print_list(
                 write_line(output, &line)?;
             }
         }
+
         if rest.len() > OBJECT_BYTES_MAX {
             return Err(no_list());
         }
     }
+
     if !rest.is_empty() {
         return Err(CliError::Failed(
             "the node ended the list early; it is incomplete: try again".to_owned(),

@@ -92,6 +92,7 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
     // Riak shows this as an Erlang term.
     let shares =
         nodes().map(|node| format!("{{'{}',{}}}", view.name(node), view.state().held_by(node).count()));
+
     let mut stats = json!({
         "nodename": app.core.name,
         "riak_kv_version": RIAK_VERSION,
@@ -111,6 +112,7 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
         "storage_queue_bytes": bytes,
         "http_requests_inside": app.door.inside(),
     });
+
     if let Some(stats) = stats.as_object_mut() {
         stats.append(&mut riak.store.statistics().shown(app.core.clock.moment()));
         let counters = app.core.telemetry.read();

@@ -108,6 +108,7 @@ impl Target {
         if raw.len() > 1 && raw.last() == Some(&"") {
             raw.pop();
         }
+
         match raw.as_slice() {
             ["buckets"] | ["riak"] => Ok(Self::Buckets(DEFAULT_TYPE.to_owned())),
             ["buckets", bucket, rest @ ..] => {

@@ -74,6 +74,7 @@ pub(super) async fn get(
     if steps.len() > STEPS_MAX {
         return Err(Fault::bad_request(format!("{} steps: at most {STEPS_MAX} are allowed", steps.len())));
     }
+
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let wanted = asked.request()?;
     let ends = riak.app.core.clock.moment() + wanted.within;
@@ -81,6 +82,7 @@ pub(super) async fn get(
     if got.object.is_dead() {
         return Ok(marked(Err(Fault::not_found()), got.degraded));
     }
+
     let mut degraded = got.degraded;
     let mut here = vec![Reached { bucket: bucket.clone(), name: asked.name.clone(), object: got.object }];
     let (mut shown, mut objects, mut bytes, mut rooms) = (Vec::new(), 0, 0, Vec::new());
@@ -90,6 +92,7 @@ pub(super) async fn get(
         if objects > OBJECTS_MAX {
             return Err(too_far(format!("{OBJECTS_MAX} objects")));
         }
+
         let reads = links.into_iter().map(|(of, key)| async move {
             let bucket = Bucket { name: of, ..bucket.clone() };
             let name = bucket.object(&key)?;
@@ -99,6 +102,7 @@ pub(super) async fn get(
             let got = got.map_err(|failure| Fault::of(failure, props.n_val))?;
             Ok::<_, Fault>((got.degraded, Reached { bucket, name, object: got.object }))
         });
+
         let mut reads = std::pin::pin!(iter(reads).buffered(AT_ONCE));
         here = Vec::new();
         while let Some(read) = reads.next().await {
@@ -114,10 +118,12 @@ pub(super) async fn get(
                 here.push(reached);
             }
         }
+
         if is_shown(place, steps) {
             shown.push(part(&here));
         }
     }
+
     let (boundary, body) = in_parts(&shown);
     let mut response = HttpResponse::Ok();
     response.content_type(format!("multipart/mixed; boundary={boundary}"));

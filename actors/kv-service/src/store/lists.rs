@@ -124,6 +124,7 @@ impl Buckets {
                     none.insert(covering.list().map_err(BucketsFailure::Refused)?)
                 }
             };
+
             let Some(rows) = listing.next().await.transpose().map_err(BucketsFailure::Coverage)? else {
                 self.ended = true;
                 break;

@@ -355,6 +355,7 @@ fn check_together(
         let expected = format!("a bucket has at most as many replicas as the service, which has {n_val_max}");
         problems.add("n_val", ("not_valid", expected));
     }
+
     let n = after.n_val;
     // A search asks as few nodes as can have all objects, and counts on every object having all replicas.
     let indexed = after.search || after.search_index.is_some();
@@ -369,6 +370,7 @@ fn check_together(
         problems
             .add(if asked.contains_key("n_val") { "n_val" } else { "search_index" }, ("not_valid", expected));
     }
+
     let counts = [
         ("r", after.r),
         ("w", after.w),
@@ -382,6 +384,7 @@ fn check_together(
         let at_fault = if asked.contains_key(name) { name } else { "n_val" };
         problems.add(at_fault, ("not_valid", format!("{name} = {} of n_val = {n} cannot be", count.of(n))));
     }
+
     if let Some(datatype) = after.datatype {
         let word = datatype.word();
         if !after.allow_mult {

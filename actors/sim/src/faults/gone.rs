@@ -39,9 +39,11 @@ impl Fault for Gone {
             let unsound = invited.len() < 5 || !world.copies_are_sound();
             let Some(victim) = draw.pick(&victims).copied().filter(|_| !unsound) else { return false };
             let spare = (1..=world.plan().nodes()).find(|number| world.machine(*number).starts.get() == 0);
+
             let at = world.now();
             world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
             world.invited.borrow_mut().retain(|number| *number != victim);
+
             let network = &world.around.network;
             let others = || (1..=world.plan().nodes()).filter(|other| *other != victim);
             let links = || others().flat_map(|other| [(victim, other), (other, victim)]);
@@ -62,6 +64,7 @@ impl Fault for Gone {
                 }
                 None => Change::ForceRemove { node: old },
             };
+
             for _ in 0..ATTEMPTS {
                 world.while_faults(between(draw, 300, 1500)).await;
                 let at = draw.pick(&world.healthy()).copied().filter(|at| *at != victim);
@@ -80,6 +83,7 @@ impl Fault for Gone {
                     break;
                 }
             }
+
             // The change did not succeed in time, or its reply was lost. The machine returns with its data, but may
             // still be removed later, together with the writes that it accepts until then.
             let at = world.now() + Duration::from_secs(60);

@@ -28,6 +28,7 @@ impl Fault for Halves {
             }
             let one_way = draw.one_in(4);
             world.note(&format!("{side:?} are parted from the others, one way only: {one_way}"));
+
             let network = &world.around.network;
             let pairs = || {
                 let of = side.clone();
@@ -41,7 +42,9 @@ impl Fault for Halves {
                     network.cut(other, one);
                 }
             }
+
             world.while_faults(between(draw, 200, 12_000)).await;
+
             world.note(&format!("{side:?} are together with the others again"));
             for (one, other) in pairs() {
                 network.mend(one, other);

@@ -25,6 +25,7 @@ impl Fault for Membership {
             let invited = world.invited.borrow().clone();
             let spare = spare(world);
             let Some(at) = draw.pick(&healthy).copied() else { return false };
+
             match spare.filter(|_| !draw.one_in(3)) {
                 Some(number) => {
                     let replaced = draw.pick(&invited).copied().filter(|_| draw.one_in(3) && invited.len() > 2);
@@ -65,6 +66,7 @@ pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: 
     world.note(&format!("n{number} is to join, in the place of {replaced:?}"));
     world.invited.borrow_mut().push(number);
     world.start(number);
+
     // The node stages its join through the seeds; an operator must commit it.
     for _ in 0..20 {
         world.while_faults(between(draw, 200, 1000)).await;
@@ -79,6 +81,7 @@ pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: 
             }
             None => true,
         };
+
         if staged("join")
             && replaces
             && world.administer(at, |administration| administration.plan()).await.is_ok()
@@ -88,6 +91,7 @@ pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: 
             world.count("changes");
             return true;
         }
+
         if !world.faults_on() {
             break;
         }

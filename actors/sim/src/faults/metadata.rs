@@ -54,9 +54,11 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
     let Some(core) = machine.core().filter(|core| !core.is_outside()) else { return false };
     let number = world.history.borrow().metadata.len();
     let value = puts.then(|| format!("value-{number}"));
+
     // The change replaces or removes exactly the values that the node knows when it applies the change.
     let gone: Arc<Mutex<Vec<String>>> = Arc::default();
     let (replaced, written) = (gone.clone(), value.clone());
+
     let at = world.now();
     let entry = MetadataChange {
         node,
@@ -68,6 +70,7 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
     };
     world.history.borrow_mut().metadata.push(entry);
     world.note(&format!("at n{node} metadata {key} becomes {value:?}"));
+
     let done = machine.inside(async move {
         change(&core, move |metadata, at| {
             let name = NamespaceName::try_from(METADATA_NAMESPACE).unwrap();
@@ -87,6 +90,7 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
         })
         .await
     });
+
     let kept = matches!(done.await, Some(Ok(_)));
     let gone = std::mem::take(&mut *gone.lock().unwrap());
     world.note(&format!("which is kept: {kept}; gone by it: {gone:?}"));

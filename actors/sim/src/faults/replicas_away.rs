@@ -41,6 +41,7 @@ impl Fault for ReplicasAway {
                 .collect();
             let stay: Vec<u8> = world.healthy().into_iter().filter(|number| !away.contains(number)).collect();
             let Some(asked) = draw.pick(&stay).copied() else { return false };
+
             world.note(&format!("{away:?}, who have {key}, are cut off, each alone, and transfers rest"));
             world.count("replica sets away");
             let network = &world.around.network;
@@ -48,17 +49,20 @@ impl Fault for ReplicasAway {
                 let others = 1..=world.plan().nodes();
                 others.flat_map(|other| away.iter().map(move |one| (*one, other))).filter(|(one, other)| one != other)
             };
+
             set_paused(world, true);
             for (one, other) in pairs() {
                 network.cut(one, other);
                 network.cut(other, one);
             }
             world.while_faults(between(draw, 5000, 12_000)).await;
+
             world.note(&format!("{away:?} are back"));
             for (one, other) in pairs() {
                 network.mend(one, other);
                 network.mend(other, one);
             }
+
             for number in 0..READS {
                 let pause = if number < CLOSE_READS { CLOSE_READ_PAUSE } else { READ_PAUSE };
                 world.while_faults(pause).await;
@@ -69,6 +73,7 @@ impl Fault for ReplicasAway {
                 let read = Operation::Read { key: key.clone(), r: 2, whole: true };
                 world.ask(by, read, Duration::from_secs(5)).await;
             }
+
             set_paused(world, false);
             world.note("transfers go on");
             true

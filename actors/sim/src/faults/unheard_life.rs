@@ -37,6 +37,7 @@ impl Fault for UnheardLife {
             if writer == hearer || healthy.len() < 3 || !world.copies_are_sound() {
                 return false;
             }
+
             let pair = [writer, hearer];
             let begun = world.now();
             let before = world.history.borrow().metadata.len();
@@ -46,12 +47,14 @@ impl Fault for UnheardLife {
             for node in healthy.iter().filter(|node| **node != writer) {
                 heard(world, *node, before).await;
             }
+
             let others = || (1..=world.plan().nodes()).filter(move |other| !pair.contains(other));
             world.note(&format!("n{writer} and n{hearer} are cut off together"));
             for other in others() {
                 pair.iter().for_each(|one| between_two(world, *one, other, false));
             }
             world.while_faults(between(draw, 200, 1000)).await;
+
             let number = world.history.borrow().metadata.len();
             let kept = change_at(world, writer, format!("unheard{number}"), true).await;
             let another_disk_was_lost = || world.history.borrow().wipes.iter().any(|wipe| wipe.at >= begun);
@@ -63,12 +66,14 @@ impl Fault for UnheardLife {
                 if has(world, hearer, knows.as_deref()) {
                     world.history.borrow_mut().metadata[number].known_by.insert(hearer, at);
                 }
+
                 world.history.borrow_mut().wipes.push(MachineEvent { node: writer, at });
                 world.count("lives unheard");
                 world.machine(writer).wipe(&world.around, true).await;
                 others().for_each(|other| between_two(world, writer, other, true));
                 world.while_faults(between(draw, 300, 1500)).await;
                 world.start(writer);
+
                 for _ in 0..LOOKS_MAX {
                     world.while_faults(LOOK_EVERY).await;
                     if !world.faults_on() || change_at(world, writer, format!("heard{number}"), true).await {
@@ -77,6 +82,7 @@ impl Fault for UnheardLife {
                 }
                 world.while_faults(between(draw, 1000, 4000)).await;
             }
+
             world.note(&format!("n{writer} and n{hearer} are reachable again"));
             for other in others() {
                 pair.iter().for_each(|one| between_two(world, *one, other, true));

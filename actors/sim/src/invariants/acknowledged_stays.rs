@@ -20,12 +20,14 @@ impl Invariant for AcknowledgedStays {
     fn held(&mut self, world: &World, end: &End) -> Result<(), String> {
         let history = world.history.borrow();
         let (writes, forgets) = (history.writes(), history.forgets());
+
         for (key, answers) in &end.shown {
             let lost = |facts: &WriteFacts| {
                 let forgotten = History::may_be_forgotten(facts, &forgets);
                 facts.acknowledged.is_none() || forgotten || facts.deleted || history.copies_lost(facts)
             };
             let of_key = || writes.iter().filter(|(_, facts)| facts.key == *key);
+
             for (node, outcome) in answers {
                 let Outcome::Read { seen, .. } = outcome else {
                     return Err(format!("n{node} does not show {key}: {outcome:?}"));

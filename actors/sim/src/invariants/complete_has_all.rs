@@ -40,6 +40,7 @@ impl Invariant for CompleteHasAll {
             return Ok(());
         }
         (self.hops, self.looked) = (hops, now);
+
         let history = world.history.borrow();
         let forgets = history.forgets();
         let writes: Vec<_> = history
@@ -52,15 +53,18 @@ impl Invariant for CompleteHasAll {
                     && (!history.wiped_since(facts) || is_rebuilt && is_on_two_nodes(facts))
             })
             .collect();
+
         let service = &world.around.service;
         if service.name() != "chat" {
             return Ok(()); // its items are not single writes
         }
+
         for machine in world.machines.iter().filter(|machine| machine.serves()) {
             let Some(core) = machine.core().filter(|core| !core.is_outside()) else { continue };
             let view = core.ring.load();
             let store = &machine.disk.memory;
             let keyspaces = store.keyspaces().unwrap_or_default();
+
             for partition in view.state().held_by(core.id).filter(|p| !view.incomplete().contains(p)) {
                 let due = |facts: &WriteFacts| {
                     let by_holder = |name: &String| !facts.stand_ins.contains(name);
@@ -73,6 +77,7 @@ impl Invariant for CompleteHasAll {
                 if missing.is_empty() {
                     continue;
                 }
+
                 for keyspace in &keyspaces {
                     let KeyspaceId::Vnode { partition: of, generation, .. } = keyspace else { continue };
                     if *of == partition {
@@ -83,6 +88,7 @@ impl Invariant for CompleteHasAll {
                         }
                     }
                 }
+
                 if let Some(serial) = missing.first() {
                     let facts = writes.iter().find(|(other, _)| other == serial).map(|(_, facts)| facts);
                     return Err(format!(

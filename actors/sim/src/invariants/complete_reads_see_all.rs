@@ -55,6 +55,7 @@ pub(crate) fn lacks(
     else {
         return None;
     };
+
     let must = writes.iter().filter(|(_, facts)| {
         if facts.key != *key || facts.deleted || facts.acknowledged.is_none_or(|at| at >= before) {
             return false;
@@ -65,6 +66,7 @@ pub(crate) fn lacks(
         let sure = facts.w + r > 3 && reachable && !history.copies_lost(facts);
         sure && !History::may_be_forgotten(facts, forgets)
     });
+
     match seen {
         Seen::Writes { writes: shown, cut } => {
             let first = shown.first().filter(|_| *cut).map(|(_, id)| id.as_str());

@@ -33,6 +33,7 @@ impl Invariant for FallbackDataHome {
                     return Err(format!("n{number} {what} of {found:?}"));
                 }
             }
+
             let view = core.ring.load();
             let store = &machine.disk.memory;
             for keyspace in store.keyspaces().unwrap_or_default().into_iter().filter(|it| !is_of_groups(it)) {
@@ -46,6 +47,7 @@ impl Invariant for FallbackDataHome {
                         Flow::Continue(())
                     })
                 });
+
                 if rows > 0 && !(held && live) {
                     return Err(format!("on the disk of n{number} are {rows} rows in {keyspace}"));
                 }

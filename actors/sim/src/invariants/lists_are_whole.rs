@@ -33,6 +33,7 @@ impl Invariant for ListsAreWhole {
         let has_ended = |at: &usize| history.records.get(*at).is_some_and(|record| record.outcome.is_some());
         let (ended, waiting) = std::mem::take(&mut self.waiting).into_iter().partition::<Vec<_>, _>(has_ended);
         self.waiting = waiting;
+
         let lists: Vec<(&Record, &Vec<String>)> = ended
             .iter()
             .filter_map(|at| history.records.get(*at))
@@ -44,6 +45,7 @@ impl Invariant for ListsAreWhole {
         if lists.is_empty() {
             return Ok(());
         }
+
         let writes = history.writes();
         let written: BTreeSet<&str> = writes.values().map(|facts| facts.key.as_str()).collect();
         let confirmed = confirmed(&history, &writes);
@@ -53,6 +55,7 @@ impl Invariant for ListsAreWhole {
             if !ascends || !keys.iter().all(|key| written.contains(key.as_str())) {
                 return Err(format!("n{node} lists {keys:?}; there are {written:?}"));
             }
+
             let is_due = |places: &BTreeMap<u16, Duration>| {
                 places.values().filter(|confirmed| **confirmed < record.begun).count() >= REPLICAS
             };

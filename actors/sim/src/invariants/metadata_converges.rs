@@ -33,11 +33,13 @@ impl Invariant for MetadataConverges {
                 return Err(format!("n{number} and n{of} have different metadata"));
             }
         }
+
         let Some((_, metadata)) = first else { return Ok(()) };
         let name = NamespaceName::try_from(METADATA_NAMESPACE).unwrap();
         let versions = metadata.namespace(&name).into_iter().flat_map(|namespace| namespace.versions());
         let stands: BTreeSet<String> =
             versions.map(|(_, _, version)| String::from_utf8_lossy(&version.value).into_owned()).collect();
+
         let history = world.history.borrow();
         // A change may be lost if its node has since lost its disk or left the cluster, unless the value was observed
         // on another node.
@@ -47,10 +49,12 @@ impl Invariant for MetadataConverges {
         let lost = |change: &&MetadataChange| {
             gone(change.node, change.at) && change.known_by.iter().all(|(node, at)| gone(*node, *at))
         };
+
         let sure = history.metadata.iter().filter(|change| change.kept && !lost(change));
         if let Some(back) = sure.clone().flat_map(|change| &change.gone).find(|value| stands.contains(*value)) {
             return Err(format!("{back} was removed or replaced, and is back"));
         }
+
         let replaced: BTreeSet<&String> = history.metadata.iter().flat_map(|change| &change.gone).collect();
         let mut written = sure.filter_map(|change| change.value.as_ref());
         match written.find(|value| !replaced.contains(*value) && !stands.contains(*value)) {

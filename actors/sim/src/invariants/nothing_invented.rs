@@ -19,6 +19,7 @@ impl Invariant for NothingInvented {
     fn held(&mut self, world: &World, end: &End) -> Result<(), String> {
         let history = world.history.borrow();
         let (writes, forgets) = (history.writes(), history.forgets());
+
         for (key, answers) in &end.shown {
             for (node, outcome) in answers {
                 let Outcome::Read { seen, .. } = outcome else { continue };
@@ -33,6 +34,7 @@ impl Invariant for NothingInvented {
                             if !before.insert(*serial) {
                                 return Err(format!("n{node} shows {serial} of {key} twice: {facts:?}"));
                             }
+
                             let deleted = forgets.iter().find(|(of, through, _, done)| {
                                 *of == key.as_str() && id.as_str() <= *through && done.is_some()
                             });

@@ -32,6 +32,7 @@ impl Invariant for TransfersDoNotCross {
             let Some(core) = machine.core() else { continue };
             let now = core.clock.moment();
             let running = core.handoff.snapshot().running;
+
             // A transfer that has sent items was accepted. Unanswered offers do not matter.
             let given = running.iter().filter(|line| {
                 line.direction == Direction::Out
@@ -46,6 +47,7 @@ impl Invariant for TransfersDoNotCross {
                 if !back {
                     continue;
                 }
+
                 let place = (machine.number, machine.starts.get(), out.partition);
                 let since = self.seen.get(&place).copied().unwrap_or(now);
                 seen.insert(place, since);
@@ -60,6 +62,8 @@ impl Invariant for TransfersDoNotCross {
                 }
             }
         }
+
+        // Only transfers that still cross are kept, so a later crossing is timed from its own start.
         self.seen = seen;
         Ok(())
     }

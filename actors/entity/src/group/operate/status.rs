@@ -138,6 +138,7 @@ impl Survey {
             }
             _ => "ok",
         };
+
         let name = |node| caller.names(&[node]);
         let names =
             |nodes: BTreeSet<NodeId>| Vec::from_iter(BTreeSet::from_iter(nodes.into_iter().map(name)));

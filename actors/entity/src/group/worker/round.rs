@@ -72,6 +72,7 @@ impl GroupWorker {
         };
 
         let mut round = Round::default();
+        // `refresh_view` reads `is_tick_due`, so it comes first. `|` clears the flag even if the view has changed.
         let is_tick = self.refresh_view(creation.copies) | std::mem::take(&mut self.is_tick_due);
         for (change, _permit) in std::mem::take(&mut self.changes) {
             self.change(change, logs, &mut round);
@@ -91,6 +92,7 @@ impl GroupWorker {
             self.publish_summary();
         }
 
+        // Send before the write, so that the followers store the entries while this node does.
         self.send(std::mem::take(&mut round.send_now));
         let writes = std::mem::take(&mut round.writes);
         let sync = round.needs_sync && !planted(Mutant::SkipSync);
@@ -145,6 +147,7 @@ impl GroupWorker {
             Some(replica) => {
                 replica.receive(node, message, self.round_input.of(&group.intended, group.rows.as_ref()))
             }
+            // No answer, or two nodes could send `Gone` to each other forever.
             None if matches!(message.body, Body::Gone) => {}
             None => round
                 .send_when_stored
@@ -165,12 +168,14 @@ impl GroupWorker {
                     rows.into_iter().map(|(row, value)| table.write(row.0, value.map(|value| value.0)));
                 round.writes.extend(writes);
 
+                // The snapshot at the end of the round must have the rows just after this entry, and no later ones.
                 if let Some(comparison) = comparison {
                     round.comparisons.push((id, comparison));
                     break;
                 }
             }
         }
+
         if std::mem::take(&mut group.is_doubted) {
             replica.doubt(input.now);
         }
@@ -213,6 +218,7 @@ impl GroupWorker {
         let Some(round) = self.storing.take() else { return };
         let took = self.local.node.clock.moment().saturating_sub(self.round_input.now);
         self.round_input.slack = self.round_input.slack.max(took * SLACK_ROUNDS).min(SLACK_MAX);
+        // Votes and acknowledgements must survive a crash, so they leave only now.
         self.send(round.send_when_stored);
         round.replies.into_iter().for_each(|reply| reply.send(encoded(&())));
         for (group, generation) in round.dropped {
@@ -223,6 +229,7 @@ impl GroupWorker {
             let now = self.round_input.now;
             self.groups.entry(id).or_default().keep_for_comparison(comparison, now);
             locked(&self.local.compared_at).insert(id, now);
+            // `advance` stopped at the comparison, so committed entries may be left.
             self.due.insert(id);
         }
 
@@ -233,6 +240,7 @@ impl GroupWorker {
             let has_committed = replica.stored(round.needs_sync);
             let has_work = match leader {
                 Some(leader) => leader.stored(replica),
+                // A new leader reads its rows from the store, so it begins only after the applied ones are there.
                 None => replica.may_serve() && self.begin_to_lead(id),
             };
             if has_committed || has_work {
