@@ -1,6 +1,7 @@
 //! `ringwork dev`: runs a local cluster for experiments, with one process per node. This module chooses names, ports
 //! and directories, and the order in which nodes start and stop. `children` manages the processes, `formation` joins
-//! them into a settled cluster, `sites` links two clusters, and `lifeline` stops a node when this process exits.
+//! them into a settled cluster, and `sites` links two clusters. The `Lifeline` of `ringwork-server` stops a node when
+//! this process exits.
 
 use crate::operate::certificate::{NodeHosts, Store};
 use ringwork_server::command::client::{CliError, NodeClient, write_line};
@@ -231,11 +232,13 @@ pub(crate) async fn run_sites(
         install_certificates(&nodes, &arguments.data_dir)?;
         arguments.set.push("security.required=true".to_owned());
     }
+
     let program = std::env::current_exe()
         .map_err(|error| CliError::Failed(format!("cannot find the path of this program: {error}")))?;
     let mut signals = Signals::listen()?;
     let _ = writeln!(errors, "starting {}", counted(nodes.len(), "node", "nodes"));
     let mut children = Children::start(&program, &nodes, &arguments.set)?;
+
     let formed = tokio::select! {
         formed = form(&nodes, output, errors) => Some(formed),
         ended = children.next_end() => Some(after_end(ended, &mut signals).await),
@@ -248,6 +251,7 @@ pub(crate) async fn run_sites(
         Some(failed) => failed,
         None => Ok(()),
     };
+
     let _ = writeln!(errors, "stopping; press Ctrl-C again to stop immediately");
     children.ask_to_stop();
     tokio::select! {
@@ -315,6 +319,7 @@ async fn form(nodes: &[DevNode], output: &mut dyn Write, errors: &mut dyn Write)
 fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
     let (Some(first), Some(last)) = (nodes.first(), nodes.last()) else { return Ok(()) };
     let mut line = |text: &str| write_line(output, text);
+
     let serve = if nodes.len() == 1 { "node serves" } else { "nodes serve" };
     line(&format!("{} {serve}:", in_words(nodes.len())))?;
     for node in nodes {
@@ -325,6 +330,7 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
         let addresses: Vec<String> = given.map(|(_, address)| address.to_string()).collect();
         line(&format!("{}: {}", port.name, addresses.join(" ")))?;
     }
+
     line(&format!("dashboard: {}/admin/ui", first.url()))?;
     line("try in another terminal:")?;
     if let Some(access) = &first.access {
@@ -340,6 +346,7 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
         line(&format!("  ringwork replication status --node {}", first.url()))?;
         line("the nodes n1, … and s1, … are two clusters, which send each other their data")?;
     }
+
     line("Ctrl-C stops all; the data stays for the next run")?;
     output.flush().map_err(CliError::writing)
 }

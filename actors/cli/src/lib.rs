@@ -1,5 +1,5 @@
-//! The command line of a node program. [`start`] runs a node, [`dev`] a cluster on this machine, and [`operate`] has the
-//! commands that talk to a running node. [`program`] puts them together.
+//! The command line of a node program. [`start`] runs a node, [`dev`] a cluster on this machine, and [`operate`] has
+//! the commands that talk to a running node. [`program`] puts them together.
 //!
 //! This crate is internal: any release may change it. `ringwork-node` has the paths that earlier releases promised.
 

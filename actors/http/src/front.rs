@@ -1,5 +1,5 @@
 //! The HTTP server in front of a node: connections, admission, reading requests, problems. It translates between HTTP
-//! and typed calls, and knows no module; the routes are those of operators (`operate`) and of modules (`services`).
+//! and typed calls, and knows no module; `ringwork-server` adds the routes of operators and of modules.
 //!
 //! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
 //! (admission control), `access` (logins), `audit` and `unread` (unread request bodies).
@@ -111,8 +111,11 @@ impl AppState {
 #[derive(Default)]
 pub struct ModuleStates {
     states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+    /// The values that modules add to `GET /metrics`.
     pub metrics: Vec<Metric>,
+    /// The counts and durations of requests, by module.
     pub traffic: traffic::Traffic,
+    /// The modules' functions that find the key in a path. Only requests with a key may overlap on a connection.
     pub keys_of_paths: Vec<overlap::KeyOfPath>,
     /// The memory that the node may use, if it has a limit.
     pub memory_bytes_max: Option<u64>,

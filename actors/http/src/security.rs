@@ -216,6 +216,7 @@ impl Security {
         }
     }
 
+    /// Replaces the proxies that are trusted to report the address of a client.
     pub fn trust(&self, proxies: Proxies) {
         self.proxies.store(Arc::new(proxies));
     }

@@ -68,12 +68,16 @@ pub(crate) fn add_metrics(metrics: &mut ringwork_platform::metrics::Metrics) {
 /// Why the logger could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
+    /// `log.level` is not a valid filter.
     #[error("log.level: {0}")]
     Level(#[from] tracing_subscriber::filter::ParseError),
+    /// The log file cannot be opened for writing.
     #[error("log.file: {path} cannot be written: {source}")]
     File { path: String, source: io::Error },
+    /// The output or the thread of the logger cannot be set up.
     #[error("logs cannot be started: {0}")]
     Start(#[from] io::Error),
+    /// The process already has a logger.
     #[error("logs cannot be started: {0}")]
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
@@ -99,6 +103,7 @@ impl Log {
     /// Starts the logger of this process. Also returns the run-time setting `log.level`.
     pub fn start(settings: &LogSettings) -> Result<(Self, RunTimeSetting), LogError> {
         let filter = filter_of(&settings.level)?;
+
         let is_file = !settings.file.as_os_str().is_empty();
         let output = if is_file {
             let opened = LogFile::open(
@@ -111,6 +116,7 @@ impl Log {
         } else {
             Output::standard_error()?
         };
+
         let is_terminal = !is_file && io::stderr().is_terminal();
         let json = match settings.format {
             LogFormat::Auto => !is_terminal,
@@ -118,6 +124,7 @@ impl Log {
             LogFormat::Json => true,
         };
         let style = Style { json, clock: Clock::system() };
+
         let queue = Arc::new(Queue::default());
         let grouping = Arc::new(Grouping::new(style.clone()));
         let lines = tracing_subscriber::fmt::layer().with_writer(MakeQueueWriter(queue.clone()));
@@ -126,13 +133,16 @@ impl Log {
         } else {
             lines.with_ansi(is_terminal).with_target(false).boxed()
         };
+
         let (filter, handle) = reload::Layer::new(filter);
         let grouping_layer = GroupingLayer { grouping: grouping.clone(), queue: queue.clone() };
         tracing_subscriber::registry().with(filter).with(lines).with(grouping_layer).try_init()?;
         QUEUE.get_or_init(|| queue.clone());
+
         let writer =
             Writer { queue: queue.clone(), grouping: grouping.clone(), output, style, lost: Lost::default() };
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
+
         let read = |text: &str| filter_of(text).map_err(|error| error.to_string());
         let level = RunTimeSetting {
             key: "log.level".to_owned(),

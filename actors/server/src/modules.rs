@@ -264,7 +264,9 @@ type MakeModule = Box<dyn FnOnce(&Settings) -> Result<Module, String>>;
 
 /// A command that a program adds to those of `ringwork`.
 pub struct OwnCommand {
+    /// Its name, arguments and help.
     pub command: clap::Command,
+    /// Runs the command with its parsed arguments.
     pub run: Box<dyn FnOnce(ArgMatches) -> Later<Result<(), CliError>>>,
 }
 
@@ -416,10 +418,12 @@ impl Modules {
         self.commands.iter().any(|own| own.command.get_name() == name)
     }
 
+    /// The definitions of the added commands, for parsing and help.
     pub fn commands(&self) -> impl Iterator<Item = clap::Command> {
         self.commands.iter().map(|own| own.command.clone())
     }
 
+    /// Separates the added commands from the modules, and returns both.
     pub fn take_commands(self) -> (Self, Vec<OwnCommand>) {
         (Self { commands: Vec::new(), ..self }, self.commands)
     }

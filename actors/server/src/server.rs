@@ -118,6 +118,7 @@ pub async fn serve(settings: &Settings, modules: Modules) -> Result<Served, Serv
 /// What an operator has allowed a start to do about lost data.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Recovery {
+    /// The start does not rebuild a lost store, and accepts no loss.
     #[default]
     None,
     /// Replace a lost store with an empty one, and fetch the data from other replicas.
@@ -264,6 +265,7 @@ async fn start_serving(
     let of_modules = ports.into_iter().filter_map(|(listener, make)| Some((listener, make(&node, &state)?)));
     let listeners =
         Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect() };
+
     let of_spare = owns_process.then(|| listeners.try_clone()).transpose().map_err(ServeError::Server)?;
     let application = move |is_shard: bool| {
         let (spawner, shared, all_routes) = (spawner.clone(), shared.clone(), all_routes.clone());
@@ -280,10 +282,12 @@ async fn start_serving(
                 .default_service(web::to(not_found))
         }
     };
+
     let server =
         listener::serve(listeners, &state, &bounds, application(true)).map_err(ServeError::Server)?;
     let handle = server.handle();
     actix_rt::spawn(server);
+
     if let Some(listeners) = of_spare {
         let (state, bounds) = (state.clone(), Bounds { workers: 1, ..bounds });
         let start_spare = move || listener::serve(listeners, &state, &bounds, application(false));
@@ -494,6 +498,7 @@ impl Served {
         metrics.described().map(|(name, kind, help)| [name.to_owned(), kind, help.to_owned()]).collect()
     }
 
+    /// Whether requests need a login.
     pub fn is_secured(&self) -> bool {
         self.state.security.is_required()
     }
@@ -519,6 +524,7 @@ impl Served {
         let (timeout, clock) = (self.shutdown_timeout, self.node.core().clock.clone());
         let deadline = clock.moment() + timeout;
         let left = || deadline.saturating_sub(clock.moment()).max(timeout.min(LAST_STEPS_WITHIN));
+
         self.node.refuse_new_work();
         self.closing.send_replace(true);
         let empty = async {
@@ -530,12 +536,14 @@ impl Served {
             let inside = self.state.door.inside();
             tracing::warn!(target: LOG_TARGET, inside, "requests were still under way after {timeout:?}");
         }
+
         for stopping in self.stopping {
             if tokio::time::timeout(left(), stopping()).await.is_err() {
                 tracing::warn!(target: LOG_TARGET, "a module was not ready to stop after {timeout:?}");
             }
         }
         self.node.stop(self.shutdown_timeout).await?;
+
         let sent = async {
             while self.state.door.sending() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -545,6 +553,7 @@ impl Served {
             let answers = self.state.door.sending();
             tracing::warn!(target: LOG_TARGET, answers, "clients had not taken their answers after {timeout:?}");
         }
+
         // A short grace for refusals, which are not waited for. A graceful stop of the server would wait for every idle
         // connection instead.
         tokio::time::sleep(FLUSH_GRACE).await;
@@ -575,6 +584,7 @@ fn node_options(
         QuorumSetting::Quorum => Count::Quorum,
         QuorumSetting::All => Count::All,
     };
+
     Ok(NodeOptions {
         name: settings.node.name.clone(),
         keep,

@@ -106,6 +106,7 @@ async fn join(
                 continue;
             }
         };
+
         let cluster: ClusterStatus = understood(&members, client.url())?;
         match next_step(&cluster, nodes) {
             Step::Done => return Ok(absent(&cluster, nodes)),
@@ -140,6 +141,7 @@ async fn join(
                 }
             }
         }
+
         polls += 1;
         tokio::time::sleep(POLL).await;
     }
@@ -180,6 +182,7 @@ async fn until_settled(nodes: &[DevNode], obstacle: &mut String) -> Result<(), C
             if settled && members >= nodes.len() {
                 break;
             }
+
             if let Ok(cluster) = status.and_then(|status| understood::<ClusterStatus>(&status, client.url()))
             {
                 let why = crate::operate::cluster::obstacles(

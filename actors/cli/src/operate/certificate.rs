@@ -1,5 +1,5 @@
-//! `ringwork cert`: creates and revokes the certificates of a cluster. This module defines the directory layout; the
-//! runtime's `net::authority` defines their contents.
+//! `ringwork cert`: creates and revokes the certificates of a cluster. This module defines the directory layout;
+//! `ringwork_net::authority` defines their contents.
 
 use ringwork_net::authority::{Authority, AuthorityError, Issued};
 use ringwork_net::certificates::{
@@ -278,6 +278,7 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
             } else {
                 (nodes.iter().map(|text| NodeHosts::read(text)).collect::<Result<_, _>>()?, cluster)
             };
+
             if forget_old_authorities {
                 forget_old(&out)?;
             }
@@ -358,6 +359,7 @@ fn create(
 ) -> Result<(), CliError> {
     let is_known = out.join(AUTHORITY_FILE).exists();
     let store = Store::open(out, cluster, new_authority)?;
+
     if new_authority && is_known {
         let mut announced = vec![OPERATOR.to_owned()];
         announced.extend(nodes.iter().map(|node| node.name.clone()));
@@ -371,6 +373,7 @@ fn create(
             "copy these directories to the nodes, then run the command again without --new-authority",
         );
     }
+
     for node in nodes {
         let directory = store.issue(node, days)?;
         write_line(
@@ -378,6 +381,7 @@ fn create(
             &format!("{}: put {} there as DATA_DIR/certificates", node.name, directory.display()),
         )?;
     }
+
     let directory = store.issue_for_operators(days)?;
     write_line(output, &format!("for you: export RINGWORK_CERTIFICATES={}", directory.display()))?;
     let key = out.join(AUTHORITY_KEY_FILE);

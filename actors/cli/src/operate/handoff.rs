@@ -199,6 +199,7 @@ async fn watch(
 ) -> Result<(), CliError> {
     let client = node.client()?.with_answer_timeout(WATCH_ANSWER_TIMEOUT);
     let mut before = false;
+
     loop {
         let answer = client.get("/admin/handoff").await;
         match answer.and_then(|answer| shown(&answer, node, &client)) {
@@ -208,6 +209,7 @@ async fn watch(
                     (true, false) => (CLEAR, ""),
                     (false, false) => ("", "\n"),
                 };
+
                 // Use a single write, so that the screen is never half drawn.
                 let screen = format!("{above}{screen}{below}");
                 output
@@ -219,6 +221,7 @@ async fn watch(
             Err(error) if !before => return Err(error),
             Err(error) => drop(writeln!(errors, "{error}; retrying in {} ms", interval.as_millis())),
         }
+
         tokio::time::sleep(interval).await;
     }
 }

@@ -107,6 +107,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     if node.json {
         return write_line(output, &json_line(&answer));
     }
+
     let ring: RingStatus = cluster::understood(&answer, client.url())?;
     let none = || "none".to_owned();
     let incomplete = match ring.incomplete.len() {
@@ -128,6 +129,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     ] {
         write_line(output, &format!("{name:<10}  {}", explanation(&value)))?;
     }
+
     // The response does not include the number of nodes, so no violation is marked as unavoidable.
     let alike = Alike::Node { nodes: usize::MAX };
     for sentence in [
@@ -139,6 +141,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     {
         write_line(output, &sentence)?;
     }
+
     let more = |count: usize| count.saturating_sub(LISTED_MAX);
     if !ring.pending.is_empty() {
         write_line(output, "\npartitions that are to move:")?;
@@ -153,6 +156,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
             )?;
         }
     }
+
     if !ring.strays.is_empty() {
         write_line(output, "\ndata in the wrong place:")?;
         for hinted in ring.strays.iter().take(LISTED_MAX) {
@@ -177,6 +181,7 @@ async fn partitions(arguments: PartitionsArguments, output: &mut dyn Write) -> R
     if node.json {
         return write_line(output, &json_line(&answer));
     }
+
     let listed = answer.get("partitions").unwrap_or(&Value::Null);
     let partitions: Vec<PartitionStatus> = cluster::understood(listed, client.url())?;
     let mut table = Table::new(&[
@@ -187,6 +192,7 @@ async fn partitions(arguments: PartitionsArguments, output: &mut dyn Write) -> R
         ("hop", Align::Right),
         ("index", Align::Right),
     ]);
+
     let count = partitions.len();
     for partition in partitions {
         let moves = partition.holder != partition.target;
@@ -199,6 +205,7 @@ async fn partitions(arguments: PartitionsArguments, output: &mut dyn Write) -> R
             partition.index,
         ]);
     }
+
     table.write(output)?;
     write_line(output, &counted(count, "partition", "partitions"))
 }

@@ -129,10 +129,12 @@ pub async fn get(arguments: GetArguments, output: &mut dyn Write) -> Result<(), 
         let answer = client.get(&path(&key)).await?;
         return changed(&answer, client.url(), &node, output);
     }
+
     let answer = client.get("/admin/settings").await?;
     if node.json {
         return write_line(output, &json_line(&answer));
     }
+
     let settings: Vec<ClusterSetting> =
         understood(answer.get("settings").unwrap_or(&Value::Null), client.url())?;
     let columns = [
@@ -143,6 +145,7 @@ pub async fn get(arguments: GetArguments, output: &mut dyn Write) -> Result<(), 
         ("takes", Align::Left),
     ];
     let mut table = Table::new(&columns);
+
     for setting in &settings {
         table.row([
             setting.key.clone(),

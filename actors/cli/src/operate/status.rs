@@ -204,6 +204,7 @@ async fn obstacle_to(client: &NodeClient, what: WaitFor) -> Option<String> {
             }
             Err(error) => Some(error.to_string()),
         },
+
         WaitFor::Settled => match client.get("/admin/status").await {
             Ok(status) => match status.get("settled") {
                 // A node that has just started can know the cluster before it takes requests.
@@ -255,6 +256,7 @@ fn unfold(name: &str, value: &Value, depth: usize, lines: &mut Vec<(String, Stri
         }
         return;
     }
+
     if let Value::Array(items) = value
         && !items.is_empty()
         && items.iter().all(Value::is_object)
@@ -268,6 +270,7 @@ fn unfold(name: &str, value: &Value, depth: usize, lines: &mut Vec<(String, Stri
         }
         return;
     }
+
     let (name, value) = match (name.strip_suffix("_ms"), value.as_u64()) {
         (Some(name), Some(milliseconds)) => {
             (name, humantime::format_duration(Duration::from_millis(milliseconds)).to_string())

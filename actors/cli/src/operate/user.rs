@@ -176,6 +176,7 @@ pub async fn run(
     let UserArguments { command } = arguments;
     let node = command.node().clone();
     let client = node.client()?;
+
     let answer = match command {
         UserCommand::Add { name, role, token, expires_in, password_stdin, .. } => {
             let password = if password_stdin { Some(password_from(input)?) } else { None };
@@ -214,9 +215,11 @@ pub async fn run(
         UserCommand::Revoke(grant) => changed(&client, &grant, "/revoke").await?,
         UserCommand::Remove { name, .. } => client.ask(Method::DELETE, &path(&name, ""), &[], None).await?,
     };
+
     if node.json {
         return write_line(output, &json_line(&answer));
     }
+
     let text = |field: &str| answer.get(field).and_then(Value::as_str);
     for (field, what) in [("password", "password"), ("token", "token")] {
         if let Some(secret) = text(field) {
@@ -225,9 +228,11 @@ pub async fn run(
             return Ok(());
         }
     }
+
     if answer.get("removed").is_some() {
         return write_line(output, &format!("{} is removed", printable(text("name").unwrap_or_default())));
     }
+
     write_list(&json!({ "accounts": [answer] }), output)?;
     let mut warnings = answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     warnings.try_for_each(|warning| write_line(output, &format!("warning: {}", printable(warning))))
@@ -246,9 +251,11 @@ fn write_list(answer: &Value, output: &mut dyn Write) -> Result<(), CliError> {
     let columns =
         [("name", Align::Left), ("roles", Align::Left), ("login", Align::Left), ("grants", Align::Left)];
     let mut table = Table::new(&columns);
+
     let items =
         |value: &Value, field: &str| value.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
     let joined = |values: &[Value]| values.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ");
+
     for account in items(answer, "accounts") {
         let mut logins: Vec<String> = Vec::new();
         if account.get("has_password") == Some(&Value::Bool(true)) {
@@ -263,6 +270,7 @@ fn write_list(answer: &Value, output: &mut dyn Write) -> Result<(), CliError> {
         if !tokens.is_empty() {
             logins.push(format!("tokens {}", joined(&tokens)));
         }
+
         let grants: Vec<String> = items(&account, "grants")
             .iter()
             .map(|grant| {
@@ -270,6 +278,7 @@ fn write_list(answer: &Value, output: &mut dyn Write) -> Result<(), CliError> {
                 format!("{} on {on}", joined(&items(grant, "permissions")))
             })
             .collect();
+
         let name = account.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
         table.row([name, joined(&items(&account, "roles")), logins.join(", "), grants.join("; ")]);
     }

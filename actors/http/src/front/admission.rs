@@ -102,7 +102,7 @@ pub struct Http2Routes(&'static str);
 inventory::collect!(Http2Routes);
 
 impl Http2Routes {
-    /// The routes whose paths begin with `prefix`, for [`declare!`](crate::declare).
+    /// The routes whose paths begin with `prefix`, for `declare!`.
     pub const fn below(prefix: &'static str) -> Self {
         Self(prefix)
     }
@@ -132,6 +132,7 @@ pub async fn admit(
     let exchange = Exchange::of(request.request());
     event_stream::take_token(&mut request);
     let open = always_open(request.request());
+
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());
     let unreadable = unreadable.or_else(|| needs_http1(request.request()));
@@ -148,10 +149,12 @@ pub async fn admit(
         () if permit.is_none() => Some(Problem::refused(&Refusal::Overloaded)),
         () => None,
     });
+
     // Shutdown waits for responses, except for refusals and for monitoring requests that arrive during shutdown.
     let is_awaited = refusal.is_none() && !(open && state.core.is_stopping());
     let sending = is_awaited.then(|| Sending::of(&state.door));
     let underway = exchange.clone().map(|exchange| exchange.begin(sending));
+
     let method = request.method().clone();
     if method == Method::HEAD {
         request.head_mut().method = Method::GET;
@@ -181,6 +184,7 @@ pub async fn admit(
         }
         None => next.call(request).await?.map_into_boxed_body(),
     };
+
     let is_streamed = response.response().body().size() == BodySize::Stream;
     if is_streamed && response.request().version() < Version::HTTP_11 {
         // HTTP/1.0 has no chunked encoding, so closing the connection ends the response.
@@ -191,6 +195,7 @@ pub async fn admit(
     if exchange.as_ref().is_some_and(|exchange| shows_old_certificate(&state, exchange)) {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
+
     let is_open_stream = is_streamed
         && (response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS);
     let denied = is_open_stream
@@ -204,10 +209,12 @@ pub async fn admit(
         hold_until_written(body, (unread, underway))
     });
     drop(permit);
+
     if let Ok(value) = HeaderValue::from_bytes(&hex_digits(id)) {
         response.headers_mut().insert(REQUEST_ID, value);
     }
     origins::open_answer(&state, &mut response);
+
     state.modules.traffic.note(
         &state.security,
         &method,
@@ -219,6 +226,7 @@ pub async fn admit(
     if !method.is_safe() && status.is_success() && needed().is_administrative() {
         audit::log(&state, head, status);
     }
+
     if should_warn(status, response.headers().get(OUTCOME)) {
         let (method, path): (_, String) = (method.as_str(), head.path().chars().take(200).collect());
         tracing::warn!(target: LOG_TARGET, request = %id, method, path, status = status.as_u16(), "request not served");

@@ -253,12 +253,14 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
             if this.exchange.open.get() > http2::REQUESTS_MAX {
                 return Poll::Ready(Err(io::Error::other("the connection has too many open requests")));
             }
+
             // Let the requests that were read begin, so that they are counted.
             this.has_read = !this.has_read;
             if !this.has_read {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
             let before = into.filled().len();
             let read = Pin::new(&mut this.io).poll_read(context, into);
             this.has_read = read.is_ready();
@@ -278,6 +280,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                 }
                 return Poll::Ready(Ok(()));
             }
+
             if this.ended && this.buffered.is_empty() {
                 return Poll::Ready(Ok(()));
             }
@@ -285,6 +288,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                 this.wait(context);
                 return Poll::Pending;
             }
+
             let before = into.filled().len();
             match Pin::new(&mut this.io).poll_read(context, into) {
                 Poll::Ready(Ok(())) => {}
@@ -294,6 +298,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                     return Poll::Pending;
                 }
             }
+
             let new = &into.filled()[before..];
             this.note_read(new);
             // Fast path: a single complete request or a part of a body needs no copy.

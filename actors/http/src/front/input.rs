@@ -101,13 +101,16 @@ impl Query {
         let all = || known.iter().copied().flatten();
         let raw = request.query_string();
         let mut found: Vec<(&'static str, String)> = Vec::new();
+
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let bad = |why: String| Problem::bad_request("bad-query", format!("a query parameter {why}"));
             let name = percent_decode(name, true).map_err(bad)?;
+
             let known = all().find(|known| **known == name);
             let Some(known) = known else {
                 let mut list: Vec<_> = all().copied().collect();
+                // List the most similar names first, because the cause is usually a typing error.
                 list.sort_by(|a, b| {
                     strsim::jaro_winkler(b, &name).total_cmp(&strsim::jaro_winkler(a, &name)).then(a.cmp(b))
                 });
@@ -116,14 +119,17 @@ impl Query {
                 let detail = format!("unknown query parameter {shown:?}; known here: {list}");
                 return Err(Problem::bad_request("unknown-parameter", detail));
             };
+
             if !lists.contains(known) && found.iter().any(|(name, _)| name == known) {
                 let detail = format!("the query parameter {known} is given twice");
                 return Err(Problem::bad_request("doubled-parameter", detail));
             }
+
             let value = percent_decode(value, true)
                 .map_err(|why| Problem::bad_request("bad-query", format!("the value of {known} {why}")))?;
             found.push((known, value));
         }
+
         Ok(Self(found))
     }
 
@@ -219,6 +225,7 @@ pub async fn body_with_room(
         };
         let Some(piece) = next else { break };
         let piece = piece.map_err(|error| broken_off(&error))?;
+
         let length = only.len() + all.len() + piece.len();
         if length > bytes_max {
             return Err(too_large());
@@ -226,12 +233,15 @@ pub async fn body_with_room(
         if !room(length) {
             return Err(Problem::refused(&Refusal::Overloaded));
         }
+
         if length > SMALL_BODY_BYTES {
             // Extend the deadline by the time that this piece takes on a slow network.
             let time = Duration::from_micros(piece.len() as u64 * 1_000_000 / BODY_BYTES_PER_SECOND_MIN);
             let later = ends.deadline() + time;
             ends.as_mut().reset(later);
         }
+
+        // A body that arrives in one piece needs no copy.
         if length == piece.len() {
             only = piece;
             continue;
@@ -242,6 +252,7 @@ pub async fn body_with_room(
         }
         all.extend_from_slice(&piece);
     }
+
     Ok(if all.is_empty() { only } else { all.freeze() })
 }
 

@@ -185,6 +185,7 @@ where
 {
     let Bounds { workers, connections_max, head_timeout, keep_alive } = *bounds;
     let certificates = state.security.certificates().cloned();
+
     let connections = |address: SocketAddr, is_for_operators: bool| {
         let (application, certificates, state) = (application.clone(), certificates.clone(), state.clone());
         let of_worker = move || {
@@ -193,6 +194,7 @@ where
                 ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
             let (certificates, pipelines) =
                 (certificates.clone(), Rc::new(Pipelines { state: state.clone(), config }));
+
             http.map_ok(move |http| {
                 fn_service(move |stream: TcpStream| {
                     let (http, peer) = (http.clone(), stream.peer_addr().ok());
@@ -209,6 +211,7 @@ where
         };
         move || fn_factory(of_worker.clone())
     };
+
     let Listeners { clients, operators, of_modules } = listeners;
     let address = clients.local_addr()?;
     let mut server = Server::build()
@@ -216,10 +219,12 @@ where
         .max_concurrent_connections(connections_max.div_ceil(workers))
         .disable_signals()
         .listen("http", clients, connections(address, false))?;
+
     if let Some(operators) = operators {
         let address = operators.local_addr()?;
         server = server.listen("operators", operators, connections(address, true))?;
     }
+
     for (listener, serve) in of_modules {
         let state = state.clone();
         server = server.listen("module", listener, move || {
@@ -227,6 +232,7 @@ where
             fn_service(move |stream: TcpStream| serve(Session::new(state.clone(), stream)).map(Ok::<(), ()>))
         })?;
     }
+
     Ok(server.run())
 }
 

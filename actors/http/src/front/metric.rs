@@ -30,16 +30,19 @@ impl Metric {
         Self { kind: MetricType::COUNTER, ..Self::gauge(name, help, read) }
     }
 
+    /// The name that the module gave to the metric.
     pub fn name(&self) -> &str {
         &self.name
     }
 
+    /// Whether the name has only ASCII letters, digits and underscores, and begins with a letter or an underscore.
     pub fn has_valid_name(&self) -> bool {
         let first = self.name.bytes().next();
         first.is_some_and(|first| !first.is_ascii_digit())
             && self.name.bytes().all(|letter| letter.is_ascii_alphanumeric() || letter == b'_')
     }
 
+    /// Samples the value now and adds it to `metrics`.
     pub fn add_to(&self, metrics: &mut Metrics) {
         metrics.add(self.name.clone(), &self.help, self.kind).set((self.read)());
     }

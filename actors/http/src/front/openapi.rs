@@ -9,12 +9,12 @@ use std::sync::LazyLock;
 
 const JSON: &str = "application/json";
 
-/// Adds routes to the description, for [`declare!`](crate::declare).
+/// Adds routes to the description, for `declare!`.
 pub struct Described(pub fn(&mut Api));
 
 inventory::collect!(Described);
 
-/// Adds to a route of the node, such as `GET /admin/ring/preflist`, for [`declare!`](crate::declare).
+/// Adds to a route of the node, such as `GET /admin/ring/preflist`, for `declare!`.
 #[doc(hidden)]
 pub struct Extended(&'static str, fn(Operation<'_>) -> Operation<'_>);
 
@@ -198,10 +198,13 @@ fn document() -> Value {
     let requests = settings().with(|it| it.inline_subschemas = true).into_generator();
     let mut api =
         Api { paths: json!({}), tag: None, requests, answers: settings().for_serialize().into_generator() };
+
     for described in inventory::iter::<Described> {
         api.tag = None;
         described.0(&mut api);
     }
+
+    // Extensions come second, because they change routes that must be described already.
     for Extended(route, extend) in inventory::iter::<Extended> {
         let (method, path) = route.split_once(' ').unwrap_or_default();
         let operation = &mut api.paths[path][method.to_lowercase()];
@@ -216,6 +219,7 @@ fn document() -> Value {
         "required": ["type", "title", "status", "detail", "code"],
         "properties": { "type": word, "title": word, "status": number(400, 599), "detail": word, "code": word },
     });
+
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -237,10 +241,12 @@ fn document() -> Value {
             },
         },
     });
+
     spell_out_schemas(&mut document, false);
     document
 }
 
+/// Serves `GET /openapi.json`. The document is built once, at the first request.
 pub async fn answer() -> HttpResponse {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
     HttpResponse::Ok().content_type(JSON).body(DOCUMENT.as_str())

@@ -158,6 +158,7 @@ impl Traffic {
         segment.series[verb][outcome].get_or_init(series).observe(took.as_secs_f64());
     }
 
+    /// Adds the histograms of request durations, sorted by their labels.
     pub fn add_metrics(&self, metrics: &mut Metrics) {
         let mut families = self.seconds.collect();
         let labels = |metric: &prometheus::proto::Metric| -> Vec<String> {

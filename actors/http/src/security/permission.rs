@@ -205,6 +205,7 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let parts: Vec<&str> = normalized.split('/').skip(1).collect();
     let route = Route { method, path, parts: &parts };
     let reads = method == Method::GET;
+
     match parts.as_slice() {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),

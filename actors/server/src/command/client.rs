@@ -147,12 +147,14 @@ impl NodeUrl {
         let shown = explanation(url);
         let wrong = |what: &str| CliError::Usage(format!("`{shown}` is not a node URL: {what}"));
         let uri: Uri = url.parse().map_err(|_| wrong("write it like http://127.0.0.1:8098"))?;
+
         let is_https = match uri.scheme_str() {
             Some("http") => false,
             Some("https") => true,
             Some(_) => return Err(wrong("it has to begin with http:// or https://")),
             None => return Err(wrong(&format!("it has to begin with http://, as in http://{shown}"))),
         };
+
         let authority = uri.authority().map(|authority| authority.as_str()).unwrap_or_default();
         if authority.contains('@') {
             return Err(wrong("a user name in a URL is visible to others; put the login in RINGWORK_LOGIN"));
@@ -160,6 +162,7 @@ impl NodeUrl {
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
             return Err(wrong("only host and port are allowed, as in http://127.0.0.1:8098"));
         }
+
         let host = uri.host().unwrap_or_default();
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         // `Uri` treats an invalid port as absent, so compare lengths to see whether a port was given.
@@ -175,6 +178,7 @@ impl NodeUrl {
             }
             _ => return Err(wrong("its port is not between 1 and 65535")),
         };
+
         if host.is_empty() {
             return Err(wrong("it names no host"));
         }
@@ -271,6 +275,7 @@ impl NodeClient {
         encryption: impl FnOnce(bool) -> Result<Option<Arc<ClientConfig>>, CliError>,
     ) -> Result<Self, CliError> {
         let (address, is_https) = NodeUrl::with_scheme(url)?;
+
         let mut connector = awc::Connector::new().timeout(CONNECT_TIMEOUT);
         let mut ipv6 = None;
         if let Some(mut encryption) = encryption(is_https)? {
@@ -280,6 +285,7 @@ impl NodeClient {
             }
             connector = connector.rustls_0_23(encryption);
         }
+
         let mut http = awc::Client::builder()
             .connector(connector)
             // Timeouts are applied per request below, because awc's would also end long-lived streams.
@@ -287,6 +293,7 @@ impl NodeClient {
             .disable_redirects()
             .add_default_header(("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION"))))
             .add_default_header(("accept", "application/json"));
+
         if let Some(login) = access::authorization()? {
             if !is_https && !address.is_loopback() {
                 return Err(CliError::Usage(format!(
@@ -297,6 +304,7 @@ impl NodeClient {
             }
             http = http.add_default_header(("authorization", login));
         }
+
         let scheme = if is_https { "https" } else { "http" };
         let base = format!("{scheme}://{}", address.authority());
         Ok(Self {
@@ -487,6 +495,7 @@ impl NodeClient {
             };
             return self.lost(&reason, reading);
         };
+
         let base = &self.base;
         CliError::Failed(match error {
             ConnectError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused => format!(
@@ -537,6 +546,7 @@ impl NodeClient {
         };
         let text = |name: &str| problem.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
         let code = text("code").map(explanation);
+
         let is_text =
             answer.is_of_kind("text/plain") || status == 400 && answer.is_of_kind("application/json");
         let said = match text("detail").or_else(|| text("title")) {
@@ -551,9 +561,11 @@ impl NodeClient {
                 format!("{}, and gave no reason{suggestion}", reason.unwrap_or("unknown status"))
             }
         };
+
         let coded = code.as_ref().map(|code| format!(" {code}")).unwrap_or_default();
         let after = answer.header("retry-after").and_then(|after| after.parse::<u16>().ok());
         let again = after.map_or("try again later".to_owned(), |seconds| format!("try again in {seconds} s"));
+
         let advice = match status {
             // Riak's routes use 503 for both rejected writes and unknown outcomes; this header distinguishes them.
             503 if answer.header("x-ringwork-outcome") == Some("unknown") => String::new(),
@@ -571,6 +583,7 @@ impl NodeClient {
             ),
             _ => String::new(),
         };
+
         CliError::Refused {
             status,
             code,

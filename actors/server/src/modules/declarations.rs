@@ -25,7 +25,9 @@ impl DashboardView {
 /// A paragraph at the end of the help of one of the node's commands.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommandHelp {
+    /// The command as it is typed, such as `ring preflist`.
     pub command: &'static str,
+    /// The paragraph to append.
     pub text: &'static str,
 }
 
@@ -40,7 +42,9 @@ impl CommandHelp {
 
 /// A flag or a subcommand that is hidden unless the module that serves it is part of the program.
 pub struct ShownInHelp {
+    /// The command that has the flag or subcommand.
     pub command: &'static str,
+    /// The subcommand, or the flag without its dashes.
     pub name: &'static str,
 }
 

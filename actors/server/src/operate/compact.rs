@@ -8,6 +8,7 @@ use ringwork_http::front::{AppState, Problem};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// `POST` starts a compaction on the asked node, and `GET` shows its state.
 pub const PATH: &str = "/admin/compact";
 
 /// The state of the compactions that were asked for.

@@ -131,6 +131,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
     let (writes, bytes) = core.storage.waiting();
     let handoff = core.handoff.counts();
     let vnodes: usize = census.iter().map(|c| c.vnodes_running).sum();
+
     HttpResponse::Ok().json(NodeStatus {
         node: core.name.clone(),
         id: core.id.to_string(),

@@ -60,22 +60,33 @@ pub struct Overview {
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Report {
+    /// The version of ringwork that the node runs.
     pub version: String,
+    /// The address on which the node listens for HTTP.
     pub http_address: String,
+    /// The time since the node started, in milliseconds.
     pub uptime_ms: u64,
+    /// Whether the node serves requests.
     pub ready: bool,
     /// Whether requests need a login.
     pub secured: bool,
     /// In seconds since 1970.
     pub certificate_expires_s: Option<u64>,
+    /// How far the node's clock is ahead of the median of all members. Null until another member has answered.
     pub clock_offset_ms: Option<i64>,
+    /// The CPU time that all threads of the process have used.
     pub cpu_seconds: f64,
+    /// The resident memory of the process. Null if the system does not report it.
     pub memory_bytes: Option<u64>,
+    /// The memory that the node may use. Null without a limit.
     pub memory_bytes_max: Option<u64>,
+    /// The number of open files and sockets. Null if the system does not report it.
     pub open_files: Option<u64>,
+    /// The number of files and sockets that the process may have open.
     pub open_files_max: u64,
     /// Null if the node keeps its data in memory.
     pub disk: Option<Disk>,
+    /// The condition of the node's disk.
     pub disk_state: DiskState,
     /// Vnodes that wait to be restarted after a failure.
     pub vnodes_resting: usize,
@@ -89,15 +100,20 @@ pub struct Report {
     pub modules: BTreeMap<String, ModuleTraffic>,
     /// The transfers out of this node that run, and the number of those that wait.
     pub transfers: Vec<TransferStatus>,
+    /// The number of transfers that have not started yet.
     pub transfers_waiting: usize,
+    /// Whether transfers are paused on this node.
     pub transfers_paused: bool,
 }
 
 /// The store of a node, and its disk.
 #[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Disk {
+    /// The space that the store uses on the disk.
     pub store_bytes: u64,
+    /// The space that is still available on the disk.
     pub free_bytes: u64,
+    /// The total size of the disk.
     pub size_bytes: u64,
     /// Whether the node refuses writes for lack of space.
     pub full: bool,

@@ -15,7 +15,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The route that lists the calls in quarantine.
 pub const LIST: &str = "/admin/quarantine";
+/// The route that releases one call by its id, or all calls.
 pub const RELEASE: &str = "/admin/quarantine/release";
 const EXAMPLE: &str = r#"{"id": "5f0c1b7a9e3d2c48"}"#;
 
@@ -28,13 +30,17 @@ pub(super) struct ReleaseBody {
 /// A call that has ended a node.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct QuarantinedCall {
+    /// Names the call in `POST /admin/quarantine/release`.
     pub id: String,
+    /// The module that received the call.
     pub module: String,
+    /// The key of the call. Bytes that are not UTF-8 are replaced.
     pub key: String,
     /// The method, message, command or effect.
     pub method: String,
-    /// The node that it has ended, and how.
+    /// The node that it has ended.
     pub node: String,
+    /// How the call ended the node.
     pub cause: String,
     /// "this call", "the method for this key" or "the method for all keys".
     pub refused: String,
@@ -47,6 +53,7 @@ pub struct QuarantinedCall {
 /// Calls that have ended a node, the oldest one first.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct QuarantinedCalls {
+    /// The calls in quarantine or, after a release, the calls that were released.
     pub calls: Vec<QuarantinedCall>,
     /// Why not all jobs of released calls were retried now.
     pub problems: Vec<String>,

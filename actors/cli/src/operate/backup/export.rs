@@ -131,6 +131,7 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
             let (cluster, mut missing) = (contents(&client).await?, Missing::default());
             let modules = super::snapshots::merging(&cluster.services);
+
             for (module, prefix) in wanted(&arguments.only, &modules, &cluster.metadata)?.prefixes {
                 let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
                 let mut items = Items::Live(
@@ -153,6 +154,7 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             warn_of_missing(&missing);
         }
     }
+
     if lines.count == 0 && !arguments.only.is_empty() {
         super::warn("--only matches nothing");
     }

@@ -42,7 +42,7 @@ pub(super) struct Manifest {
     pub(super) cluster: String,
     pub(super) begun: String,
     pub(super) is_finished: bool,
-    /// See [`super::routes::Contents::authority`].
+    /// See `Contents::authority` in `ringwork_server::operate::backup::routes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) authority: Option<String>,
     #[serde(flatten)]

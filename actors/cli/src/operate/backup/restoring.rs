@@ -65,6 +65,7 @@ pub(super) fn wanted<'a>(
     for text in only {
         let wrong = |why: String| CliError::Usage(format!("--only {}: {why}", printable(text)));
         let (kind, name) = text.split_once(':').unwrap_or_default();
+
         let (module, prefix) = match inventory::iter::<Restorable>().find(|known| known.kind == kind) {
             Some(known) => {
                 let (prefix, needed) = (known.select)(name, &lookup).map_err(wrong)?;
@@ -87,6 +88,7 @@ pub(super) fn wanted<'a>(
                 )));
             }
         };
+
         let module = modules
             .iter()
             .find(|known| *known == module)
@@ -112,16 +114,19 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     let modules = Vec::from_iter(manifest.modules.keys().cloned());
     let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
 
+    // Verify the files first, so that a damaged backup changes nothing in the cluster.
     let mut progress = Progress::new();
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
     chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut progress))?;
 
     let cluster = contents(client).await?;
+    // Drop the parts without items: the cluster does not need to have their modules.
     for (module, prefix) in std::mem::take(&mut wanted.prefixes) {
         if has_items(&directory, &chain, module, &prefix)? {
             wanted.prefixes.insert((module, prefix));
         }
     }
+
     if let Some((module, _)) =
         wanted.prefixes.iter().find(|(module, _)| !cluster.services.iter().any(|has| has == module))
     {
@@ -151,6 +156,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     for module in of_snapshots.clone() {
         module.restore_step(client, &manifest, "begin").await?;
     }
+
     send_entries(client, &changes).await?;
     let mut restored = Restored {
         number: manifest.number,
@@ -158,6 +164,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         metadata_entries: changes.written.len(),
         missing_replicas: manifest.missing.reasons.clone(),
     };
+
     for (module, prefix) in &wanted.prefixes {
         let items = directory.items(&chain, module, prefix)?;
         let target = SnapshotModule::of(module).map(|module| module.restored_as(&manifest));
@@ -177,6 +184,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
             ))
         })?;
     }
+
     for module in of_snapshots {
         module.restore_step(client, &manifest, "finish").await?;
     }

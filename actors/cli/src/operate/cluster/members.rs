@@ -82,6 +82,7 @@ pub(crate) fn claimant(claimant: Option<&str>) -> String {
 /// Describes why the cluster is not settled.
 pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for: &[String]) -> String {
     let mut found = Vec::new();
+
     let due = |member: &MemberStatus| member.pending_partitions.saturating_sub(member.partitions);
     let pending: usize = members.iter().map(due).sum();
     if pending > 0 {
@@ -93,6 +94,7 @@ pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for:
         let what = counted(pending, "partition has", "partitions have");
         found.push(format!("{what} yet to move ({})", named(&to)));
     }
+
     if !ring_ready && !waiting_for.is_empty() {
         let have = if waiting_for.len() == 1 { "has" } else { "have" };
         found.push(format!(
@@ -100,6 +102,7 @@ pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for:
             named(waiting_for)
         ));
     }
+
     let unreached: Vec<String> = members
         .iter()
         .filter(|member| member.available != Availability::Up)
@@ -109,6 +112,7 @@ pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for:
     if !unreached.is_empty() {
         found.push(format!("not answering: {}", named(&unreached)));
     }
+
     if found.is_empty() {
         found.push("a node still holds data of another; `ringwork ring status` shows it".to_owned());
     }

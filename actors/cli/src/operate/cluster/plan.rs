@@ -31,11 +31,13 @@ pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), Cli
             plan.moved_bound
         ),
     })?;
+
     for taken in &plan.forced {
         let (from, to) = (explanation(&taken.from), explanation(&taken.to));
         let count = counted(taken.partitions.len(), "partition", "partitions");
         line(&format!("{to} takes over {count} from {from} immediately, without the data"))?;
     }
+
     let size = plan.shares.iter().map(|share| share.after).sum();
     let nodes = plan.shares.iter().filter(|share| share.after > 0).count();
     for sentence in [
@@ -47,6 +49,7 @@ pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), Cli
     {
         line(&sentence)?;
     }
+
     plan.warnings.iter().try_for_each(|warning| line(&format!("warning: {}", explanation(warning))))
 }
 

@@ -1,4 +1,5 @@
-//! Describes placement violations: neighbouring partitions that share a node or a location. The rules are in core.
+//! Describes placement violations: neighbouring partitions that share a node or a location.
+//! The rules are in `ringwork-ring`.
 
 use ringwork_server::command::table::{counted, in_words};
 

@@ -88,6 +88,7 @@ fn running(transfers: &[TransferStatus]) -> Table {
         ("left", Align::Right),
         ("", Align::Left),
     ]);
+
     for transfer in transfers {
         let rate = format!("{}/s", bytes(transfer.bytes_per_second));
         let mut remarks = Vec::new();
@@ -97,6 +98,7 @@ fn running(transfers: &[TransferStatus]) -> Table {
         if transfer.unreadable > 0 {
             remarks.push(format!("{} skipped: unreadable", transfer.unreadable));
         }
+
         table.row([
             transfer.direction.clone(),
             transfer.kind.clone(),

@@ -86,10 +86,12 @@ pub fn run(arguments: SimulateArguments, out: &mut dyn Write) -> Result<(), CliE
         location_n: arguments.location_n,
         steps_max: STEPS_DEFAULT,
     };
+
     if !arguments.json {
         let heads = ["Q", "nodes", "owned", "moved", "bound", "node windows"];
         write_line(out, &format!("{}  {}", columns(&heads.map(str::to_owned)), "location windows"))?;
     }
+
     let mut written = Ok(());
     let simulated = simulate(&simulation, &mut |row| {
         if written.is_ok() {

@@ -102,6 +102,7 @@ impl ClientStream {
                     let State::Detecting(stream) = std::mem::replace(&mut self.state, State::Failed) else {
                         continue;
                     };
+
                     self.client.version.set(own.as_ref().map_or(0, |own| own.version));
                     self.state = match own {
                         Some(own) if read == 1 && first == [TLS_FIRST_BYTE] => State::Handshaking(Box::new(
@@ -114,6 +115,7 @@ impl ClientStream {
                     let accepted = ready!(Pin::new(&mut **accept).poll(cx));
                     self.state = State::Failed;
                     let stream = accepted?;
+
                     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                     if let Some(shown) = shown.and_then(|shown| Shown::of(shown).ok()) {
                         let _ = self.client.certificate.set(shown);

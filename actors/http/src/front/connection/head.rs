@@ -206,6 +206,7 @@ fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
     if bytes.starts_with(b"PRI * HTTP/2") {
         return http2_refused();
     }
+
     let line = bytes.split(|byte| *byte == b'\r' || *byte == b'\n').find(|line| !line.is_empty());
     wrong(match error {
         httparse::Error::TooManyHeaders => {

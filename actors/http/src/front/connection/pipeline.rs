@@ -2,8 +2,8 @@
 //! requests that have arrived together, it only gets the last one. The others are run beside that one, and their
 //! answers are written before its answer.
 //!
-//! A group has only requests whose path names a key, see [`ringwork_server::modules::Module::pipelined`]. Requests for one key
-//! run in their order. Any other request runs alone, after all earlier ones are answered.
+//! A group has only requests whose path names a key, see `Module::pipelined` in `ringwork-server`. Requests for one
+//! key run in their order. Any other request runs alone, after all earlier ones are answered.
 
 use super::Exchange;
 use super::head::{self, Simple};

@@ -86,6 +86,7 @@ fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
             "this node has no certificate yet; docs/security.md says how to create them".to_owned(),
         );
     }
+
     let view = state.core.ring.load();
     let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
     let network = state.core.network();
@@ -102,6 +103,7 @@ fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
             open.join(", ")
         ));
     }
+
     if !has_administrator(&Accounts::of(&state.core.metadata.current())) {
         return not_yet(
             "nobody could log in: create an administrator with 'ringwork user add NAME --role admin'"

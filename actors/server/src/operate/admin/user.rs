@@ -1,5 +1,5 @@
 //! The admin routes for users, roles and grants. They validate the input and store accounts in the cluster metadata.
-//! The `security` module enforces permissions.
+//! `ringwork_http::security` enforces permissions.
 
 use super::{must_be_short, refused};
 use actix_web::web::Payload;
@@ -154,6 +154,8 @@ async fn changed(
     if state.core.is_outside() {
         return Err(Problem::starting());
     }
+
+    // A refusal of the metadata carries only a code and a text, so the full problem is passed back separately.
     let of_change = std::sync::Arc::new(std::sync::Mutex::new(None));
     let (problem, key) = (of_change.clone(), name.to_owned());
     let stored = metadata::change(&state.core, move |metadata, at| {
@@ -167,10 +169,12 @@ async fn changed(
         changed.map_err(|why| AdministrationRefusal::new("bad-account", why))
     })
     .await;
+
     let found = locked(&of_change).take();
     if let Some(problem) = found {
         return Err(problem);
     }
+
     let accounts = Accounts::of(&*stored.map_err(refused)?);
     let account = accounts.all().find(|(known, _)| *known == name).map(|(_, account)| shown(name, account));
     let removed = || Changed::Removed { name: name.to_owned(), removed: true };

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
 
+/// The route that records an undelete or a rollback in the cluster's metadata.
 pub const PATH: &str = "/admin/restore/history";
 /// With more parts or a longer prefix, a rollback counts for its whole module.
 const PARTS_MAX: usize = 32;
@@ -30,10 +31,13 @@ const EXAMPLE: &str = r#"{"module": "kv", "prefixes": [""], "is_rollback": true,
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
+    /// The name of the module, such as `kv`.
     pub module: String,
     /// How the keys of its parts begin, in base64.
     pub prefixes: BTreeSet<String>,
+    /// True for a rollback, false for an undelete.
     pub is_rollback: bool,
+    /// The backup from which the data came.
     pub backup: Origin,
 }
 
@@ -41,6 +45,7 @@ pub struct Run {
 #[derive(Serialize, Deserialize)]
 pub struct Last {
     at_ms: u64,
+    /// The backup that this run used.
     pub backup: Origin,
 }
 

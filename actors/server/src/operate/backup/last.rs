@@ -9,6 +9,7 @@ use ringwork_http::front::{AppState, Problem};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The route that records the current time as the end of the last backup.
 pub const PATH: &str = "/admin/backup/finished";
 pub(super) const NAMESPACE: &str = "last-backup";
 

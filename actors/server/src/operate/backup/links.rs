@@ -13,12 +13,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
+/// The route that a recovery polls until the links have caught up.
 pub const PATH: &str = "/admin/restore/links";
 
 /// What a recovery waits for.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Wanted {
+    /// The modules that are being recovered.
     pub modules: Vec<String>,
     /// Whether this cluster also needs the writes of the others.
     pub both_ways: bool,

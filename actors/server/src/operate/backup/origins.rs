@@ -14,9 +14,11 @@ pub(super) const NAMESPACE: &str = "restored-backups";
 /// A backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Origin {
+    /// The id of the cluster that was backed up.
     pub cluster: String,
     /// In RFC 3339 and UTC.
     pub begun: String,
+    /// The number of the backup in its directory.
     pub number: u32,
 }
 

@@ -15,13 +15,17 @@ pub type Exporter = Box<dyn FnMut(&[Bytes]) -> Result<Vec<Value>, String>>;
 
 type Deletion = fn(&[Bytes]) -> Result<Option<Value>, String>;
 
-/// How a module's data is exported and imported, for [`declare!`](ringwork_server::declare).
+/// How a module's data is exported and imported, for [`declare!`](crate::declare).
 pub struct Portable {
+    /// The name of the module.
     pub service: &'static str,
+    /// Builds the exporter from the module's definitions.
     pub exporter: fn(Metadata) -> Exporter,
     pub(crate) streamer: fn(Metadata) -> Exporter,
     pub(crate) deletion: Deletion,
+    /// Turns a line, without its field `module`, into the request that writes it.
     pub request: fn(Value) -> Result<ImportRequest, String>,
+    /// Whether `request` gets a number as a text if it has more digits than a JSON value keeps.
     pub takes_numbers_as_text: bool,
 }
 
@@ -65,21 +69,28 @@ pub fn joined<I: Item>(copies: &[Bytes]) -> Result<I, String> {
 
 /// The request that writes one line.
 pub struct ImportRequest {
+    /// The HTTP method of the module's route.
     pub method: Method,
+    /// The path of that route on the node.
     pub path: String,
+    /// Names and values, beginning with `content-type`.
     pub headers: Vec<(String, String)>,
+    /// The body that is sent if the line is not part of a batch.
     pub body: Bytes,
     /// Requests with the same path and the same value here are sent in the order of their lines.
     pub item: String,
     /// The route that takes many lines, and this line as its entry.
     pub in_batch: Option<(BatchRoute, String)>,
+    /// How the line relates to other lines of the same item.
     pub kind: Kind,
 }
 
 /// What a line means if there are several for its item.
 #[derive(PartialEq, Eq)]
 pub enum Kind {
+    /// The line is sent as it is, whatever came before it.
     Plain,
+    /// A value that may have siblings. It becomes `Sibling` if the previous line has the same path.
     Value,
     /// A value that follows another one of the same item.
     Sibling,

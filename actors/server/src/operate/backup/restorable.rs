@@ -6,14 +6,19 @@ use ringwork_core::module::recovery::{Goal, Recovery, Saved};
 /// Finds the value of an entry of a backup's metadata by its namespace and key.
 pub type Lookup<'a> = &'a dyn Fn(&str, &str) -> Option<&'a [u8]>;
 
-/// A kind of `restore --only`, for [`declare!`](ringwork_server::declare).
+/// A kind of `restore --only`, for [`declare!`](crate::declare).
 pub struct Restorable {
+    /// The word before the colon in `--only KIND:NAME`.
     pub kind: &'static str,
+    /// The module that stores the items of this kind.
     pub service: &'static str,
+    /// Finds the items and metadata entries that belong to the name after the colon.
     pub select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
     /// See [`Self::also_under`].
     pub also_under: &'static [u8],
+    /// The module's own rules for undelete and rollback, if it has any.
     pub recover: Option<Recover>,
+    /// Gives a deleted definition the new value with which it comes back.
     pub renew: Option<Renew>,
 }
 

@@ -26,10 +26,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The route that describes the cluster and returns its metadata.
 pub const CONTENTS: &str = "/admin/backup";
+/// The route that reads one page of items.
 pub const READ: &str = "/admin/backup/items";
+/// The route that merges items of a backup into the cluster.
 pub const RESTORE_ITEMS: &str = "/admin/restore/items";
+/// The route that writes and removes entries of the metadata.
 pub const RESTORE_METADATA: &str = "/admin/restore/metadata";
+/// The content type of bodies with rows.
 pub const BINARY: &str = "application/octet-stream";
 /// The most entries of the metadata in one request. Each copies its namespace.
 pub const ENTRIES_MAX: usize = 100;
@@ -40,11 +45,15 @@ const ENTRIES_EXAMPLE: &str =
 /// What a backup needs to know of a cluster.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct Contents {
+    /// The id of the cluster.
     pub cluster: String,
+    /// The number of partitions in the ring.
     pub partitions: usize,
+    /// The number of copies of each key.
     pub replicas: usize,
     /// The modules of the asked node.
     pub services: Vec<String>,
+    /// The entries of the metadata that belong in a backup.
     pub metadata: Vec<Entry>,
     /// Earlier releases do not send this.
     pub restored: Option<Vec<RestoredEntry>>,
@@ -66,7 +75,9 @@ pub struct Contents {
 /// An entry that has not changed since it was restored.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RestoredEntry {
+    /// The namespace and key of the entry.
     pub entry: EntryName,
+    /// The backup from which it was restored.
     pub origin: Origin,
 }
 
@@ -74,7 +85,9 @@ pub struct RestoredEntry {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EntryName {
+    /// The group of entries, such as `accounts`.
     pub namespace: String,
+    /// The name of the entry within its namespace.
     pub key: String,
 }
 
@@ -82,7 +95,9 @@ pub struct EntryName {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
+    /// The group of entries, such as `accounts`. A module's namespaces begin with its name.
     pub namespace: String,
+    /// The name of the entry within its namespace.
     pub key: String,
     /// In base64.
     pub value: String,
@@ -91,6 +106,7 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The namespace and key, which together identify the entry.
     pub fn name(&self) -> EntryName {
         EntryName { namespace: self.namespace.clone(), key: self.key.clone() }
     }

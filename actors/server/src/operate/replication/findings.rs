@@ -35,6 +35,7 @@ pub fn warnings(link: &LinkStatus) -> Vec<String> {
 pub struct Source {
     /// `None` if all is well, otherwise whether it needs action now.
     pub is_problem: Option<bool>,
+    /// Says in words which writes of the source this cluster may lack.
     pub completeness: String,
 }
 

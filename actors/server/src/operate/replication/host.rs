@@ -54,6 +54,7 @@ pub struct Linkable {
 inventory::collect!(Linkable);
 
 impl Linkable {
+    /// Declares the module `service` with the defaults: all its entries are definitions, compared byte for byte.
     pub const fn new(service: &'static str) -> Self {
         Self {
             service,

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The route that shows the status of all links.
 pub const STATUS: &str = "/admin/replication";
 const LINK: &str = "/admin/replication/links/{name}";
 const NAME_SEGMENT: usize = 3;
@@ -222,6 +223,7 @@ async fn serve(
             links.take_jobs(force).await
         }
     };
+
     changed.map_err(Problem::administration)?;
     Ok(answer(Ok(links.status().await)))
 }
