@@ -194,10 +194,12 @@ impl AntiEntropy {
         if planted(Mutant::NeverCompare) {
             return;
         }
+
         let node = self.service.node().clone();
         let settings = node.repair.settings();
         let view = node.ring.load_full();
         let moving = moving(&node);
+
         let ready = held.iter().copied();
         let ready = ready
             .filter(|partition| self.service.trees().standing(*partition) == Some(TreeState::Ready))
@@ -208,10 +210,12 @@ impl AntiEntropy {
             let answers = view.availability(holder) == Availability::Up;
             (holder == node.id || answers && view.can_be_asked(self.service.name(), holder)).then_some(holder)
         };
+
         let catching_up = self.service.catching_up().load_full();
         let mut unverified = node.unverified.of(self.service.name());
         unverified.extend(node.refills.open(self.service.name(), view.state(), node.id));
         unverified.extend(&catching_up.partitions);
+
         let around = ScheduleInput {
             size: view.size(),
             n: node.quorum.n_val,

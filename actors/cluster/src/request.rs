@@ -152,6 +152,7 @@ pub struct KeyRequest<'a, V: Vnode> {
 pub use KeyRequest as Keyed;
 
 impl<V: Vnode> Service<V> {
+    /// Makes the handle through which a started service is called.
     pub fn new(core: Arc<ServiceCore<V>>) -> Self {
         Self(core)
     }

@@ -124,6 +124,7 @@ impl Carrier {
     ) -> Self {
         let now = context.clock.moment();
         let (peer, notice) = peer.unzip();
+
         Self {
             context,
             link,
@@ -353,6 +354,7 @@ impl Carrier {
                 return Err(LinkEnd::because(format!("it sent a {kind:?} frame, which has no place here")));
             }
         }
+
         Ok(())
     }
 

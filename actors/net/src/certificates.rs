@@ -478,6 +478,7 @@ impl Certificates {
         self.current().is_some_and(|own| own.shown.as_ref().is_some_and(|shown| self.is_revoked(shown)))
     }
 
+    /// Replaces the list of revoked certificates.
     pub fn set_revocations(&self, revocations: Revocations) {
         if **self.revocations.load() != revocations {
             self.revocations.store(Arc::new(revocations));

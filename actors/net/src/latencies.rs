@@ -31,6 +31,7 @@ pub struct PeerLatency {
 }
 
 impl PeerLatency {
+    /// Adds the time of one reply to the estimate. The peer then no longer counts as late.
     pub fn observe(&self, took: Duration) {
         let mut estimate = self.estimate();
         estimate.observe(took.as_micros() as u64);

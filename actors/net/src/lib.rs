@@ -1,4 +1,4 @@
-//! Connections between nodes. This module decides when to connect, which messages are combined into one write, when a
+//! Connections between nodes. This crate decides when to connect, which messages are combined into one write, when a
 //! connection counts as broken, and what a sender is told then. It does not know what a message means, or which nodes
 //! are members; it asks the [`NetworkHandler`] for both.
 //!

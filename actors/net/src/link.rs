@@ -459,6 +459,7 @@ impl Responder {
         Self { link: Some(link), request, family, deadline }
     }
 
+    /// When the sender stops waiting for the reply, if the request has a time limit.
     pub fn deadline(&self) -> Option<Moment> {
         self.deadline
     }

@@ -142,6 +142,7 @@ async fn handle_connection(
         let mut socket = secure_inbound(&inner.options.transport, socket)
             .await
             .map_err(|error| Stranger::Unknown(error.to_string()))?;
+
         match greet::read_hello(&mut socket).await {
             Ok((buffer, hello)) => Ok((socket, buffer, hello)),
             Err(Stranger::Http) => {
@@ -179,10 +180,12 @@ async fn handle_connection(
             }
             let _ = timeout(within, greet::refuse(socket, &refused)).await;
         }
+
         Verdict::TooSoon(refused) => {
             inner.note(from, &hello.name, &refused.text, true);
             let _ = timeout(within, greet::refuse(socket, &refused)).await;
         }
+
         Verdict::Member(agreed, peer, channel) => {
             if welcome(inner, &mut socket, agreed).await {
                 drop(handshake);
@@ -194,6 +197,7 @@ async fn handle_connection(
                 peer.post_control(PeerMessage::Accepted(channel, connection));
             }
         }
+
         Verdict::Transfer(agreed, transfer) => {
             if welcome(inner, &mut socket, agreed).await {
                 drop(handshake);
@@ -205,6 +209,7 @@ async fn handle_connection(
                 }
             }
         }
+
         Verdict::Guest(agreed, guest) => {
             if welcome(inner, &mut socket, agreed).await {
                 drop(handshake);
@@ -214,6 +219,7 @@ async fn handle_connection(
                     guest: true,
                     channel: Channel::Control,
                 };
+
                 let context = inner.context.clone();
                 let serial = inner.next_serial();
                 // A guest sends only a few small requests and gets each reply in a single frame, so no features are
@@ -227,6 +233,7 @@ async fn handle_connection(
                     context.clock.clone(),
                     context.telemetry.clone(),
                 );
+
                 inner.guest_came(link.clone());
                 let carrier = Carrier::new(context, link, socket, buffer, None, Some(place));
                 let _ = timeout(GUEST_STAYS, carrier).await;

@@ -144,6 +144,7 @@ pub struct Network(Arc<Inner>);
 pub struct OpenLink(Arc<Link>);
 
 impl OpenLink {
+    /// Whether this feature was agreed for the connection.
     pub fn has_feature(&self, feature: u64) -> bool {
         self.0.features & feature != 0
     }
@@ -444,6 +445,7 @@ impl Network {
             .is_some_and(|entry| entry.slot.link(channel).load().as_ref().is_some_and(|link| link.is_open()))
     }
 
+    /// The connection to a node on this channel; `None` unless it is open now.
     pub fn open_link(&self, node: NodeId, channel: Channel) -> Option<OpenLink> {
         find(&self.0.peers.load(), node)?
             .slot

@@ -1,4 +1,4 @@
-//! What a node needs from its machine: time, random bytes, threads, files, mailboxes, counters. This module knows
+//! What a node needs from its machine: time, random bytes, threads, files, mailboxes, counters. This crate knows
 //! nothing of clusters or data.
 //!
 //! This crate is internal: any release may change it. `ringwork-runtime` has the paths that earlier releases promised.

@@ -48,6 +48,7 @@ impl Clock {
         self.0.wall_ms()
     }
 
+    /// The wall clock in milliseconds, and the microseconds within that millisecond.
     pub fn wall_ms_and_micros(&self) -> (u64, u16) {
         self.0.wall_ms_and_micros()
     }

@@ -26,7 +26,9 @@ const TARGET_TOLD_WITHIN: Duration = Duration::from_secs(5);
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LinkKind {
+    /// Another cluster, which merges the items into its own.
     Cluster,
+    /// An HTTP endpoint, which gets the changes as lines.
     Stream,
 }
 

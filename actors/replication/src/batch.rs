@@ -80,6 +80,7 @@ impl<'a> Batch<'a> {
     pub(super) async fn add(&mut self, source: &Source, keys: Vec<Key>) -> Result<(), Failure> {
         let mut scratch = Vec::new();
         for key in keys {
+            // Checked for each key, because a flush in this loop may find that the target refuses the group.
             self.check(source.group)?;
             if self.sender.refused.borrow().must_wait(source.group, &key) {
                 continue;
@@ -97,11 +98,13 @@ impl<'a> Batch<'a> {
                     });
                 }
                 Err(why) => {
+                    // Rendering may have written a part of the item.
                     self.body.truncate(start);
                     self.set_aside(source, key, &format!("it cannot be sent: {why}"))
                         .map_err(Failure::Group)?;
                 }
             }
+
             if self.is_full() {
                 self.flush().await.map_err(Failure::Link)?;
             }
@@ -185,6 +188,7 @@ impl<'a> Batch<'a> {
         }
 
         let outcome = self.send_all(&body, &mut entries).await;
+        // Also after a failure: the keys that needed no request can lose their marks.
         self.confirm();
         self.sources.clear();
         outcome
@@ -198,6 +202,7 @@ impl<'a> Batch<'a> {
         let mut parts = vec![entries];
         while let Some(part) = parts.pop() {
             let Some(start) = part.first().map(|first| first.bytes.start) else { continue };
+            // The limit may have shrunk since the batch was filled. A single item is sent even if it exceeds it.
             let fitting = part.partition_point(|entry| entry.bytes.end - start <= limit.get().bytes());
             let (part, rest) = part.split_at_mut(fitting.max(1));
             parts.push(rest);
@@ -208,6 +213,7 @@ impl<'a> Batch<'a> {
                 broken_in_a_row = 0;
                 continue;
             };
+
             match (failure.obstacle, part) {
                 (Obstacle::Other, _) => return Err(failure.why),
                 (obstacle, [single]) => {
@@ -239,9 +245,11 @@ impl<'a> Batch<'a> {
         let sender = self.sender;
         let bytes = body.len();
         sender.peer.pace(bytes).await;
+        // Checked after the wait for bandwidth, during which the link may have expired.
         sender.check_allowed()?;
 
         let begun = sender.node().clock.moment();
+
         if sender.is_stream() {
             // If a power loss took a state back, nothing would correct the receiver.
             sender.node().storage.barrier(true).await.map_err(|error| error.to_string())?;
@@ -252,6 +260,7 @@ impl<'a> Batch<'a> {
             let Some(groups) = groups.filter(|groups| !groups.is_empty()) else { return Err(failure) };
             self.refused.extend(groups.into_iter().map(|group| (group, failure.why.clone())));
         }
+
         let is_quick = sender.node().clock.moment() < begun + sender.peer.within(bytes) / 4;
         sender.peer.limit.update(|limit| limit.after_success(bytes, is_quick));
 
@@ -262,10 +271,12 @@ impl<'a> Batch<'a> {
                 entry.key.take().into_iter().for_each(|key| self.note_sent(entry.group, key));
             }
         }
+
         sender.progress(|feed| {
             feed.activity.items += items;
             feed.activity.bytes += bytes as u64;
         });
+        // Confirm after each request, so that a slow or failing later one does not keep these keys marked.
         self.confirm();
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! A sender's regular contact with its target. It finds errors before there is anything to send, and exchanges the
-//! duty. It also shows whether either side has lost what was confirmed, and tells the target how complete it is.
+//! job owner. It also shows whether either side has lost what was confirmed, and tells the target how complete it is.
 
 use super::Replication;
 use super::limits::Limit;

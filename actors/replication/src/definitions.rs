@@ -53,6 +53,7 @@ pub struct Replacement {
 }
 
 impl Replacement {
+    /// Replaces a definition by this value, without a check for items of the old one.
     pub fn new(value: Vec<u8>) -> Self {
         Self { value, hidden: None, is_renewal: false }
     }

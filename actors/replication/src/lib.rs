@@ -1,4 +1,4 @@
-//! Replication between clusters, and change streams. Core has the rules, vnodes the feeds. This module does not know
+//! Replication between clusters, and change streams. Core has the rules, vnodes the feeds. This crate does not know
 //! HTTP: a [`LinkHost`] carries the requests.
 //!
 //! | at | file | about |
@@ -132,7 +132,7 @@ pub struct Replication {
     services: BTreeMap<&'static str, Arc<dyn LinkedService>>,
     host: Box<dyn LinkHost>,
     progress: progress::Progress,
-    /// Many requests bring the same duty, and one of them stores it.
+    /// Many requests bring the same job owner, and one of them stores it.
     adopting: tokio::sync::Mutex<()>,
     heard: sources::Heard,
     versions: stream::Versions,
@@ -163,6 +163,7 @@ fn expiry_of(link: &str, module: &str) -> String {
 }
 
 impl Replication {
+    /// Starts the links of a node for these services. `host` carries their requests.
     pub fn start(
         node: Arc<NodeCore>,
         services: impl Iterator<Item = Arc<dyn LinkedService>>,
@@ -227,7 +228,7 @@ impl Replication {
         self.node.link_directory().duties.get(module).copied()
     }
 
-    /// Stores the duty that another cluster knows, if it is later.
+    /// Stores the job owner that another cluster knows, if it is later.
     async fn adopt(&self, module: &'static str, duty: Option<JobOwner>) -> Result<(), String> {
         let later = || duty.filter(|_| duty > self.duty(module));
         if later().is_none() {

@@ -46,7 +46,7 @@ pub(super) enum Question {
     HasItems {
         module: String,
     },
-    /// Fails unless the node knows this duty, and runs no job against it.
+    /// Fails unless the node knows this job owner, and runs no job that belongs to another cluster.
     Obeys {
         module: String,
         duty: Option<JobOwner>,

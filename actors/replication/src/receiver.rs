@@ -22,6 +22,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
+    /// Parses the body of a request from another cluster. The error says what is wrong with it.
     pub fn decode(body: Bytes) -> Result<Self, String> {
         protocol::decode(body).map(|(head, rows)| Self { head, rows })
     }
@@ -70,6 +71,7 @@ impl Replication {
     ) -> Result<Vec<u8>, RequestError> {
         let facts = self.check_fit(head)?;
         let has_checks = self.node.metadata.is_active(LINK_CHECKS);
+
         let answer = match head.operation {
             Operation::Identify if has_checks => to_json(&self.host.limits(facts.name)),
             Operation::Identify => Ok(Vec::new()),

@@ -138,6 +138,7 @@ impl Replication {
             };
             is_unnoticed && link.modules.values().any(|linked| linked.begun_ms < old_data.found_ms)
         };
+
         if self.directory()?.links.values().any(is_concerned) {
             let now_ms = self.node.clock.wall_ms();
             let mut feeds = self.random_id().map_err(|refusal| refusal.detail)?..;
@@ -157,6 +158,7 @@ impl Replication {
             });
             noted.await.map_err(|refusal| refusal.detail)?;
         }
+
         self.node.forget_old_data();
         Ok(())
     }

@@ -61,6 +61,7 @@ impl Sender {
         }
         batch.flush().await?;
 
+        // A job's data may be only on other replicas. The target must confirm that, too, before it gets the job.
         let mut job_data = JobData::new(self);
         let mut ready = Vec::new();
         for (group, mut remainder) in open {
@@ -85,6 +86,7 @@ impl Sender {
         }
         batch.flush().await?;
 
+        // Any of the requests above may have been refused for a group. Its progress must then not be recorded.
         for (group, remainder) in done {
             if self.unless_local(group, batch.check(group.name.group))?.is_some() {
                 self.finish(group, remainder);
@@ -148,6 +150,7 @@ impl Sender {
         };
         let changes = changes.map_err(|error| Failure::Group(error.to_string()))?;
 
+        // The feed has begun a new run, so what this sender knows of the previous one no longer holds.
         if !changes.run.ptr_eq(&group.run) {
             group.run = changes.run.clone();
             group.generation = changes.generation;
@@ -157,6 +160,7 @@ impl Sender {
             self.refused.borrow_mut().keep_groups(|its| its != group.name.group);
             self.reach(group, None);
         }
+
         Ok(self.is_current(group).then_some(changes))
     }
 
@@ -167,6 +171,7 @@ impl Sender {
         batch: &mut Batch<'_>,
     ) -> Result<Option<Remainder>, Failure> {
         let partition = group.assignment.partition;
+        // Taken before the feed is read. Otherwise it could cover a write that is not among the keys.
         let milestone = self.milestone(group);
         let Some(LinkChanges { run, keys, items, .. }) = self.read_feed(group).await? else {
             return Ok(None);
@@ -174,6 +179,7 @@ impl Sender {
 
         // The items may need a definition that is as new as they are.
         self.follow_metadata().map_err(Failure::Link)?;
+
         let source = Source {
             group: group.name.group,
             partition,
@@ -181,12 +187,14 @@ impl Sender {
             items: Rc::new(items),
             version: self.version(group).map_err(Failure::Link)?,
         };
+
         let mut keys = Vec::from_iter(keys.into_iter().map(|(key, change)| (key, Some(change))));
         let mut remainder =
             Remainder { jobs: None, milestone, comparison: None, differences: 0, resend: None };
 
         if has_page && group.comparison.runs() {
             let (mut differing, next) = self.compare_page(group, &source.items).await?;
+            // Marked keys are sent anyway, and do not count as differences.
             differing.retain(|(key, _)| keys.binary_search_by(|(marked, _)| marked.cmp(key)).is_err());
             remainder.comparison = Some(next);
             remainder.differences = differing.len() as u64;
@@ -214,6 +222,8 @@ impl Sender {
         if planted(Mutant::SendJobFirst) && !jobs.is_empty() {
             std::mem::swap(&mut jobs, &mut keys);
         }
+
+        // Flush a few keys first. If the target still refuses the group, the next `add` fails before it sends the rest.
         if group.retry.is_some() {
             batch.add(&source, keys.drain(..keys.len().min(RETRIED_KEYS_MAX)).collect()).await?;
             batch.flush().await.map_err(Failure::Link)?;
@@ -241,9 +251,11 @@ impl Sender {
         let page = self.read_page(group, items, &comparison.range(), &|key| comparison.includes(key));
         let Page { mut keys, fingerprints, last } = page.map_err(Failure::Group)?;
         let next = comparison.advanced(last, self.node().clock.wall_ms());
+
         if self.is_stream() || keys.is_empty() {
             return Ok((keys, next));
         }
+
         if group.comparison.is_copying() && group.skipping.skips_next() {
             group.skipping = group.skipping.after(true);
             return Ok((keys, next));
@@ -283,6 +295,7 @@ impl Sender {
         let mut scanned_items = 0;
         let mut scanned_bytes = 0;
         let mut last = None;
+
         self.service.fold(items, range, &mut |item| {
             let its_group = view.size().partition_of(&KeyHash::of(self.facts.name, item.routing_key()));
             let key = (its_group == group.name.group).then(|| item.key());
@@ -294,6 +307,7 @@ impl Sender {
                 keys.push((key, None));
             }
 
+            // Keys of other groups count, too. Otherwise one page of a small group could scan the whole partition.
             scanned_items += 1;
             scanned_bytes += item.bytes_about();
             let is_full = keys.len() >= keys_max || fingerprints.len() >= bytes_max;
@@ -312,6 +326,7 @@ impl Sender {
             self.skips_pause.set(true);
             group.resend = resend;
         }
+
         if let Some(comparison) = remainder.comparison {
             self.skips_pause
                 .set(self.skips_pause.get() || group.comparison.is_copying() || group.compares_for > 0);

@@ -45,7 +45,7 @@ const PAGES_MAX: usize = 8;
 pub(super) struct Assignment {
     pub(super) partition: Partition,
     ownership: Ownership,
-    /// With fewer replicas, writes can succeed without them.
+    /// Whether at least half of the replicas are up. If not, writes can succeed without any of those that are.
     half_are_up: bool,
 }
 
@@ -136,7 +136,7 @@ pub(super) struct Sender {
     pub(super) outdated: RefCell<Outdated>,
     /// A failure in this round that concerns only one group.
     pub(super) problem: Cell<Option<String>>,
-    /// Whether this round has advanced a comparison that somebody waits for.
+    /// Whether the next round begins at once: this one has advanced a copy, a resend or a requested comparison.
     pub(super) skips_pause: Cell<bool>,
 }
 
@@ -198,6 +198,7 @@ impl Sender {
 
             let skips_pause = self.skips_pause.take();
             if failures > 0 {
+                // The pause grows only after each URL has failed, so one dead URL does not delay the others.
                 self.contact.borrow_mut().break_off();
                 let doublings = (failures / self.peer.link.endpoint.urls.len().max(1)).min(8);
                 tokio::time::sleep(PAUSE_MAX.min(ROUND_EVERY * (1 << doublings))).await;
@@ -236,9 +237,11 @@ impl Sender {
         // The receiver of a stream cannot merge, and the versions of two senders would not say which state is later.
         assigned.retain(|group, assignment| *group == assignment.partition || !self.is_stream());
 
+        // A feed belongs to one replica and one ownership. If either has changed, the group starts again.
         let place = |assignment: &Assignment| (assignment.partition, assignment.ownership);
         groups.retain(|group, known| assigned.get(group).map(place) == Some(place(&known.assignment)));
         self.refused.borrow_mut().keep_groups(|group| groups.contains_key(&group));
+
         for (group, assignment) in assigned {
             let known = groups.entry(group).or_insert_with(|| Group {
                 service: self.service.clone(),
@@ -268,6 +271,7 @@ impl Sender {
 
     async fn round(&self, groups: &mut BTreeMap<Partition, Group>) -> Result<(), String> {
         self.load_record().await?;
+        // The contact comes first, so that the clusters exchange the job owner even if no items may be sent.
         let contact = self.check_target().await;
         self.check_allowed().and(contact)?;
 
@@ -276,6 +280,7 @@ impl Sender {
         self.refused.borrow_mut().begin_round(self.node().clock.moment(), wanted);
 
         let mut active = Vec::from_iter(groups.values_mut().filter(|group| self.is_active(group)));
+        // A round has only a few pages. The groups that have waited longest get them, so that none starves.
         active.sort_by_key(|group| group.paged_at);
 
         let mut due = Vec::new();
@@ -287,6 +292,7 @@ impl Sender {
                 continue;
             }
 
+            // The milestone comes before the count. Otherwise it could cover a write whose mark was not counted.
             let milestone = self.milestone(group);
             let marks = group.run.upgrade().map(|count| count.load(Ordering::Acquire));
             if marks == Some(0) {
@@ -299,6 +305,7 @@ impl Sender {
                 pages += 1;
                 group.paged_at = self.node().ticket();
             }
+            // Without a count the feed is not running, and only a read starts it.
             if has_page || marks != Some(0) || self.has_leftovers(group) {
                 keys += marks.unwrap_or(0);
                 due.push((group, has_page));
@@ -347,6 +354,7 @@ impl Sender {
         } else if let Some(why) = host.obstacle(self.facts.name, &metadata) {
             return Err(why);
         }
+
         self.metadata.replace(Arc::downgrade(&metadata));
         Ok(())
     }
@@ -358,6 +366,7 @@ impl Sender {
         // The link must not expire meanwhile.
         let takeover_delay =
             takeover_delay.min(Duration::from_millis(self.facts.deletions_kept_ms.unwrap_or(u64::MAX) / 10));
+
         let is_its_turn =
             partition == group.name.group || self.node().clock.moment() >= group.assigned_at + takeover_delay;
 
@@ -409,6 +418,7 @@ impl Sender {
         let milestone =
             milestone.filter(|_| !is_copying && self.is_current(group) && !self.has_leftovers(group));
         let is_compared = group.compares_for > 0 && !group.comparison.runs() && !self.has_leftovers(group);
+
         self.progress(|feed| {
             let known = feed.groups.entry(group.name.group).or_default();
             if is_compared {

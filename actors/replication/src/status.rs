@@ -24,6 +24,7 @@ const USUAL_LAG_MS_MAX: u64 = 10_000;
 pub struct ReplicationStatus {
     /// The id of this cluster.
     pub cluster: String,
+    /// The time of this status, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// By name.
     pub links: BTreeMap<String, LinkStatus>,
@@ -52,8 +53,9 @@ pub struct SourceStatus {
     pub silent_ms: Option<u64>,
     /// This cluster may lack the changes of this last span of time. Null while it is incomplete.
     pub lag_ms: Option<u64>,
-    /// Those of the source, and how many of them it has copied. Both are 0 before its first report.
+    /// The number of the source's partitions. It is 0 before its first report.
     pub partitions: usize,
+    /// The partitions that the source has copied completely.
     pub partitions_complete: usize,
     /// For how long this cluster has had writes that no link takes to the source.
     pub own_writes_for_ms: Option<u64>,
@@ -67,9 +69,11 @@ pub struct SourceStatus {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct JobsStatus {
+    /// The id of the cluster that has the jobs.
     pub cluster: String,
     /// The cluster that has asked for them. No job begins until it has them.
     pub moving_to: Option<String>,
+    /// Whether the jobs run in this cluster.
     pub run_here: bool,
 }
 
@@ -77,11 +81,15 @@ pub struct JobsStatus {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LinkStatus {
+    /// Whether it sends to another cluster or is a change stream.
     pub kind: LinkKind,
     /// The id of the other cluster.
     pub target: Option<String>,
+    /// The addresses of the target. If one fails, the next one is tried.
     pub urls: Vec<String>,
+    /// The limit of its bandwidth. Null if there is none.
     pub bytes_per_second: Option<u64>,
+    /// The progress of each module, by name.
     pub modules: BTreeMap<String, LinkedModuleStatus>,
     /// At least how far the target's clock is ahead.
     pub clock_offset_ms: i64,
@@ -104,9 +112,13 @@ pub struct LinkedModuleStatus {
     pub expires_in_ms: Option<u64>,
     /// Partitions that go through all their items, because their changes are not known.
     pub partitions_copying: usize,
+    /// Changed keys that the target has not confirmed.
     pub keys_waiting: usize,
+    /// Items that the target has confirmed.
     pub items_sent: u64,
+    /// The bytes sent to the target, for items and for comparisons.
     pub bytes_sent: u64,
+    /// The latest failure, preferably of a node that still fails. Null if there was none.
     pub last_error: Option<LinkError>,
 }
 
@@ -114,8 +126,11 @@ pub struct LinkedModuleStatus {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LinkError {
+    /// When it failed, in milliseconds since the Unix epoch.
     pub at_ms: u64,
+    /// The name of the node that was sending.
     pub node: String,
+    /// What went wrong, in at most 1000 characters.
     pub message: String,
 }
 

@@ -1,5 +1,5 @@
-//! The runtime of ringwork: [`node`] starts the parts of a node in order, connects them, and stops them. The parts are in
-//! inner crates, and each imports only from those above it in this table:
+//! The runtime of ringwork: [`node`] starts the parts of a node in order, connects them, and stops them. The parts are
+//! in inner crates, and each imports only from those above it in this table:
 //!
 //! | crate | about |
 //! |---|---|

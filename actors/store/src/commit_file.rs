@@ -30,6 +30,7 @@ impl LastCommitFile {
         Some(format!("the store ends at commit {number}, but commit {marked} was acknowledged"))
     }
 
+    /// The directory of the store, which is beside this file.
     pub fn store(&self) -> std::path::PathBuf {
         self.file.path().with_file_name("store")
     }

@@ -87,6 +87,7 @@ impl Committer {
     ) -> Self {
         let LastCommit { number, latest_ms, commit_file } = last;
         let now = clock.moment();
+
         Self {
             store,
             node,

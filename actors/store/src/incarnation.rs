@@ -58,6 +58,7 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
+    /// The write that stores the replica id and the counter.
     pub fn write(&self) -> Write {
         let value = [self.actor.0.to_be_bytes(), self.counter.to_be_bytes()].concat();
         Write { tree: self.slot, key: self.key.clone(), value: Some(value.into()) }

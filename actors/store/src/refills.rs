@@ -1,6 +1,6 @@
 //! Which partitions of the services in memory have their data. A node that starts has none, and a transfer brings only
 //! what the previous holder had. So a partition counts as incomplete from the moment the node gets it until
-//! [`ringwork_cluster::repair`] has compared it with all other replicas. Other services are not affected.
+//! `ringwork_cluster::repair` has compared it with all other replicas. Other services are not affected.
 
 use arc_swap::ArcSwap;
 use ringwork_core::cluster::membership::{ClusterState, Ownership};
@@ -18,6 +18,7 @@ fn ownership(state: &ClusterState, partition: Partition) -> Option<Ownership> {
 }
 
 impl Refills {
+    /// Tracks these services. At first none of their partitions has its data.
     pub fn of(services: &[&'static str]) -> Self {
         Self { done: services.iter().map(|service| (*service, ArcSwap::default())).collect() }
     }

@@ -1,7 +1,7 @@
 //! Partitions that may lack acknowledged writes: the machine went down before these were on disk, or the node refused
 //! them because its disk was nearly full. Their "not found" does not count until they have been compared with all other
-//! replicas. This module decides when that is the case, and remembers it over restarts; [`ringwork_cluster::repair`] does the
-//! comparing.
+//! replicas. This module decides when that is the case, and remembers it over restarts; `ringwork_cluster::repair`
+//! does the comparing.
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;

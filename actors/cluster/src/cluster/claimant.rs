@@ -231,6 +231,7 @@ async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, co
         Command::Replace(old, new) => {
             change(ring_manager, move |state| state.stage_replace(old, new, me)).await
         }
+
         Command::ForceReplace(old, new) => {
             let (name, other) = (node.name_of(old), node.name_of(new));
             let instead =
@@ -244,6 +245,7 @@ async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, co
             refuse_if_up(node, member, &instead)?;
             change(ring_manager, move |state| state.stage_force_remove(member, me)).await
         }
+
         Command::Clear => {
             change(ring_manager, |state| {
                 state.clear_staging();

@@ -221,6 +221,7 @@ async fn ask_all(
                 round.joined = true;
                 return Some(round);
             };
+
             match kind {
                 Why::Final => {
                     // An operator may have joined the node by hand meanwhile.
@@ -246,6 +247,7 @@ async fn ask_all(
                 Why::Outside => waits_too = true,
                 Why::Later => round.later = true,
             }
+
             heard = true;
             why = Some(refusal.detail);
         }
@@ -310,10 +312,12 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
             // A name that does not resolve now may belong to a node of another cluster.
             let addresses = network.resolve(&seed, ANSWER_WITHIN).await.unwrap_or_default();
             all_here &= !addresses.is_empty();
+
             for address in addresses {
                 if node.is_stopping() {
                     return;
                 }
+
                 let ours = node.ring.load().state().cluster();
                 match network.who_answers(&address, ANSWER_WITHIN).await {
                     Ok(Answering::Itself) => {}

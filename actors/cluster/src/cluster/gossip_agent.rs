@@ -107,7 +107,9 @@ pub(crate) fn send_part(node: &NodeCore, network: &Network, to: NodeId, part: St
 
 /// A module's own health check.
 pub struct HealthCheck {
+    /// The name of the module.
     pub service: &'static str,
+    /// Returns whether the module is healthy.
     pub check: Box<dyn Fn() -> bool + Send>,
 }
 
@@ -460,6 +462,7 @@ impl Handler<Posted<AgentMessage>> for GossipAgent {
                     tracing::warn!(%error, "a gossip message was refused");
                 }
             },
+
             AgentMessage::Connected(node) => {
                 let effects = self.detector.connected(node);
                 self.carry_out(effects);
@@ -473,9 +476,11 @@ impl Handler<Posted<AgentMessage>> for GossipAgent {
                 let effects = self.detector.process_ended(node);
                 self.carry_out(effects);
             }
+
             AgentMessage::AskState(node) => self.ask_state(node),
             AgentMessage::Unknown(node) => self.introduce_itself(node),
             AgentMessage::StateChanged => self.state_changed(),
+
             AgentMessage::Leave(done) => {
                 // Members that get this message act as fallbacks from then on. This node still answers for a moment,
                 // without the writes that they take in.

@@ -193,6 +193,7 @@ async fn ask_and_take_over(
     let is_empty = join_data == JoinData::Nothing || (filled.is_empty() && state.members().count() == 1);
     let me = state.member(node.id);
     let name = me.map_or_else(|| node.name.clone(), |me| me.name.value().clone());
+
     let mut joiner = Joiner {
         node: node.id,
         name: name.clone(),
@@ -210,10 +211,12 @@ async fn ask_and_take_over(
         let (family, version) = (families::JOIN, families::VERSION);
         let answer = network.call_address(seed, family, version, SEED_WITHIN, Bytes::from(body)).await;
         let (welcome, incoming) = answer.map_err(|error| refused_by(seed, &error))?;
+
         let response: JoinReply = codec::decode(&incoming.body).map_err(|error| {
             let refusal = AdministrationRefusal::new("not-a-cluster-port", format!("{seed}: {error}"));
             NotJoined { why: Why::Silence, refusal }
         })?;
+
         match response {
             Ok(theirs) => break (welcome, theirs),
             // The name may belong to this node itself before it lost its disk. A node with data must be able to join

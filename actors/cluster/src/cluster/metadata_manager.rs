@@ -324,6 +324,7 @@ impl MetadataManager {
                             }));
                             self.settle(ctx);
                         }
+
                         // A node that has just joined may have sent it before it took over the metadata of this
                         // cluster.
                         Err(error @ MetadataError::OtherCluster { .. }) => {

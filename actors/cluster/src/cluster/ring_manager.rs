@@ -170,6 +170,7 @@ impl RingManager {
             seen: Report::UNSAID,
             ..Report::first(node.boot)
         };
+
         let completeness = Completeness::new(node.id, &state);
         let mut manager = Self {
             node,
@@ -198,6 +199,7 @@ impl RingManager {
             departed: false,
             placing: Rc::default(),
         };
+
         if manager.state.stamp() == manager.kept {
             manager.publish();
         }
@@ -225,6 +227,7 @@ impl RingManager {
         // Changes that are requested while this one is written wait for the next write.
         let served = std::mem::take(&mut self.waiting);
         let come = self.to_take_over();
+
         let write = {
             let node = self.node.clone();
             let services = self.services.clone();
@@ -252,6 +255,7 @@ impl RingManager {
         ctx.spawn(write.into_actor(self).map(move |result, manager, ctx| {
             debug_assert!(manager.keeping, "writes of the cluster state must not overlap");
             manager.keeping = false;
+
             match result {
                 Ok(()) => {
                     manager.kept = stamp;
@@ -259,6 +263,7 @@ impl RingManager {
                     // Publish each stored state, even if further changes arrive faster than they can be written.
                     manager.publish();
                     run_callbacks(served, Ok(manager.node.ring.load().state().clone()));
+
                     // Either both states are of the same cluster, or the newer one is of a cluster that this node has
                     // joined meanwhile.
                     if newest.cluster() != manager.state.cluster() || manager.state.merge(&newest).is_err() {
@@ -625,10 +630,12 @@ impl Handler<Posted<RingMessage>> for RingManager {
                     let _ = agent.post(AgentMessage::AskState(node));
                 }
             }
+
             RingMessage::Change(change, done) => self.change(change, done, ctx),
             RingMessage::JoinCluster(state, filled, leaves_others, done) => {
                 self.join_cluster(*state, filled, leaves_others, done, ctx);
             }
+
             RingMessage::Availability(availability) => self.set_availability(availability, ctx),
             RingMessage::Doubt => {
                 self.mark_all_incomplete();
@@ -639,6 +646,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 self.report_hinted(node, generation, respond, ctx)
             }
             RingMessage::HintedReply(node, round, part) => self.merge_hinted(node, round, part, ctx),
+
             RingMessage::Frozen(asked, empty) => {
                 self.frozen(asked, empty);
                 self.settle(ctx);
@@ -653,6 +661,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 self.state.repaired(self.node.id, partition);
                 self.settle(ctx);
             }
+
             RingMessage::Thawed => {
                 self.passing_on = false;
                 self.locks.clear();

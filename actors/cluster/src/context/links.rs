@@ -1,5 +1,5 @@
 //! What vnodes, jobs and anti-entropy share with the links to other clusters. This module decides whether this node may
-//! run a job. [`ringwork_replication`] does the rest.
+//! run a job. The crate `ringwork-replication` does the rest.
 
 use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::metadata::Metadata;
@@ -40,6 +40,7 @@ pub struct ModuleLinks {
 }
 
 impl ModuleLinks {
+    /// Whether a job of the module is running on this node.
     pub fn has_attempts(&self) -> bool {
         Arc::strong_count(&self.attempts) > 1
     }
@@ -50,6 +51,7 @@ impl ModuleLinks {
 pub struct OldData {
     /// Whether it has started on a copy or on an empty disk, and not found damage.
     pub is_copy: bool,
+    /// When the node found that out, by its wall clock.
     pub found_ms: u64,
 }
 
@@ -67,6 +69,7 @@ struct State {
     marks: BTreeMap<(FeedId, Partition), MarkCount>,
 }
 
+/// The state of links that the parts of one node share.
 #[derive(Default)]
 pub struct Links(Mutex<State>);
 
@@ -75,10 +78,12 @@ impl Links {
         locked(&self.0)
     }
 
+    /// Calls `with` on the state of a module. It holds the lock of all modules meanwhile.
     pub fn of<T>(&self, module: &'static str, with: impl FnOnce(&mut ModuleLinks) -> T) -> T {
         with(self.state().modules.entry(module).or_default())
     }
 
+    /// Set while this node may lack writes that it has sent, until it is known whether other members have them.
     pub fn old_data(&self) -> Option<OldData> {
         self.state().old_data
     }
@@ -131,7 +136,7 @@ impl NodeCore {
     /// Allows an attempt of a job, unless another cluster may run it. The attempt counts as running while the result
     /// is held.
     pub(crate) fn begin_attempt(&self, module: &'static str) -> Option<Arc<()>> {
-        // Counted first. Whoever then sees a new duty and no attempt knows that none will begin.
+        // Counted first. Whoever then sees a new job owner and no attempt knows that none will begin.
         let now = self.clock.moment();
         let (attempt, wait_until) = self.modules.links.of(module, |links| {
             (links.attempts.clone(), *links.jobs_wait_until.get_or_insert(now + FIRST_CONTACT_WITHIN))

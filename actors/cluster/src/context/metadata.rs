@@ -33,6 +33,7 @@ pub struct MetadataChange {
 /// Where the metadata came from that a node starts with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Origin {
+    /// The file that the node wrote in its last run.
     LastRun,
     /// A copy of any age, or what is left of a damaged data directory.
     Copy,
@@ -114,6 +115,7 @@ impl PublishedMetadata {
         self.settings.get()
     }
 
+    /// Sets which run-time settings exist. Only the first call has an effect.
     pub fn register(&self, settings: RunTimeSettings) {
         // A node has only one start, which registers the settings once.
         let _ = self.settings.set(settings);

@@ -32,9 +32,13 @@ pub type AnswerFailure = Box<dyn Fn(&[u8], &Action, String) -> Result<Action, St
 
 /// An effect without its type.
 pub struct HostedEffect {
+    /// Makes one attempt.
     pub run: RunEffect,
+    /// Set for an effect whose result goes back to the key that started it.
     pub answer_failure: Option<AnswerFailure>,
+    /// The time limit of one attempt.
     pub timeout: Duration,
+    /// The number of attempts after which the effect is given up.
     pub attempts: u32,
 }
 
@@ -75,18 +79,22 @@ pub trait Reachable: Any + Send + Sync {
 /// The services and effects of a node by name, with the counters of their jobs.
 #[derive(Default)]
 pub struct Modules {
+    /// The services by name. Set once, during the start.
     pub services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,
+    /// The effects by name. Set once, during the start.
     pub effects: OnceLock<BTreeMap<&'static str, HostedEffect>>,
     /// The attempts of jobs that this node has made, those that failed, and the jobs that it has given up.
     pub(crate) attempts: AtomicU64,
     pub(crate) failures: AtomicU64,
     pub(crate) given_up: AtomicU64,
     pub(crate) backlogs: Backlogs,
+    /// The calls that this node refuses because they have hung or crashed a node.
     pub quarantine: Quarantine,
     /// The stored entries that the running actors cannot read.
     pub(crate) entries_unreadable: AtomicU64,
     /// The messages to actors that this node still has to deliver.
     pub(crate) tells: TellQueues,
+    /// What the modules share with the links to other clusters.
     pub links: Links,
     pub(crate) receipts: Receipts,
     /// They hold the node, so the stop removes them.
@@ -94,6 +102,7 @@ pub struct Modules {
 }
 
 impl Modules {
+    /// The service with this name; `None` if it does not run here.
     pub fn named(&self, service: &str) -> Option<Arc<dyn Reachable>> {
         self.services.get()?.get(service)?.upgrade()
     }
@@ -102,6 +111,7 @@ impl Modules {
         self.effects.get()?.get(action.name.as_str()).filter(|_| action.service.is_empty())
     }
 
+    /// All services that run here, in the order of their names.
     pub fn all(&self) -> Vec<(&'static str, Arc<dyn Reachable>)> {
         let all = self.services.get().into_iter().flatten();
         all.filter_map(|(name, service)| Some((*name, service.upgrade()?))).collect()

@@ -114,8 +114,11 @@ pub enum HandoffNotice {
 
 /// References between parts of the node that are only known once they have started.
 pub struct Started {
+    /// The connections to other nodes.
     pub network: Option<Network>,
+    /// The mailbox of the ring manager.
     pub ring: Port<RingNotice>,
+    /// The mailbox of the metadata manager.
     pub metadata: Port<MetadataChange>,
     /// Names of the services that run here.
     pub services: Vec<&'static str>,
@@ -140,6 +143,7 @@ pub struct NodeCore {
     pub cluster_clock: Arc<ClusterClock>,
     /// Schedules periodic work.
     pub ticker: Ticker,
+    /// The node's hybrid logical clock, whose time never goes back.
     pub hybrid: Arc<HybridClock>,
     /// Random bytes.
     pub randomness: Randomness,
@@ -193,12 +197,15 @@ pub struct NodeCore {
     pub generations: Arc<Generations>,
     /// The mailbox of the handoff manager. Empty until it has started, and again after the stop.
     pub handoff_manager: ArcSwapOption<Port<HandoffNotice>>,
+    /// The id of the next request that this node coordinates. Tickets use it, too.
     pub requests: AtomicU64,
+    /// True once the node has begun to stop.
     pub stopping: AtomicBool,
     /// The ring size is only a default: the node takes that of the cluster that it joins.
     pub takes_any_ring_size: bool,
     /// True while the node has seeds but is in no cluster. It then serves no requests.
     pub outside: AtomicBool,
+    /// Why the node has to end; `None` until there is a reason.
     pub ending: watch::Sender<Option<Ending>>,
     /// Progress of the search for a cluster.
     pub founding: Founding,

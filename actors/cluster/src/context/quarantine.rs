@@ -1,5 +1,5 @@
 //! The calls that may not run here, because they have ended a node or keep one busy now. Core decides what a report
-//! refuses ([`ringwork_core::internal::quarantine`]), and `node::watchdog` makes the reports of this node.
+//! refuses ([`ringwork_core::internal::quarantine`]), and the runtime's `node::watchdog` makes this node's reports.
 //!
 //! Reports are kept in the metadata. That is too slow to stop a repeat, so a node that crashes or hangs also sends a
 //! notice to each member, which counts at once.

@@ -21,9 +21,11 @@ const RUNS_MAX: usize = 64;
 /// Says that a node had synced so many requests in one of its runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Receipt {
+    /// The node that has stored the requests.
     pub node: NodeId,
     /// Random, because a node on an old copy gets a boot number for the second time.
     pub run: u64,
+    /// The number of requests that it had synced in that run.
     pub count: u64,
 }
 
@@ -157,6 +159,7 @@ impl NodeCore {
         }
     }
 
+    /// Removes the note that this node may lack writes, after the links have dealt with it.
     pub fn forget_old_data(&self) {
         self.modules.links.set_old_data(None);
         // Otherwise the next start deals with it again.

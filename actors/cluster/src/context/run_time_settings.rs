@@ -58,6 +58,7 @@ pub struct RunTimeSettings {
 }
 
 impl RunTimeSettings {
+    /// Takes the settings that exist, in any order. No value is in force yet.
     pub fn new(mut known: Vec<RunTimeSetting>) -> Self {
         known.sort_by(|one, other| one.key.cmp(&other.key));
         Self { known, in_force: Mutex::default(), unusable: Mutex::default() }

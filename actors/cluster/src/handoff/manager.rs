@@ -68,9 +68,13 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that all transfers of a node share.
 pub struct HandoffContext {
+    /// The node on which the transfers run.
     pub node: Arc<NodeCore>,
+    /// The services whose items are transferred.
     pub services: Services,
+    /// Changes the cluster state when a partition is passed on.
     pub ring_manager: Postbox<RingManager>,
+    /// Opens the connections of transfers.
     pub network: Network,
 }
 

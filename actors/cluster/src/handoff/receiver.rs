@@ -302,12 +302,14 @@ async fn store(
             if held.live != mine.generation || ownership.holder != node.id {
                 return gone();
             }
+
             if let Some(name) = name.filter(|_| !items.is_empty()) {
                 let service = service(name)?;
                 let merge = |items| service.merge(partition, ownership, items);
                 by_turns(node, items, rests, stands, merge).await?;
             }
         }
+
         MergeTarget::Inbound | MergeTarget::NewInbound => {
             // This node may become the holder by force meanwhile. A vnode then serves the collected generation, and
             // only the vnode may write to it.
@@ -318,6 +320,7 @@ async fn store(
             if !stands() {
                 return gone();
             }
+
             if let Some(name) = name.filter(|_| !items.is_empty()) {
                 let known = open.borrow().get(&batch.stream).cloned();
                 let collecting = match known {
@@ -327,6 +330,7 @@ async fn store(
                 open.borrow_mut().insert(batch.stream, collecting.clone());
                 by_turns(node, items, rests, stands, |items| collecting.merge(items)).await?;
             }
+
             if !stands() {
                 return gone();
             }

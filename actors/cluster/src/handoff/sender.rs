@@ -229,6 +229,7 @@ impl HandoffSender {
                     ctx,
                 );
             }
+
             SendingEffect::Scan { after, items_max, bytes_max } => {
                 let items_max = items_max.min(most);
                 let range = ScanRange { after: None, items_max, bytes_max, filter: self.filter.clone() };
@@ -252,6 +253,7 @@ impl HandoffSender {
                 ctx,
             ),
             SendingEffect::Forget => forget(&context, partition),
+
             SendingEffect::Freeze => {
                 let held = self.held.clone();
                 self.in_turn(async move { Some(freeze(&context, &plan, &held).await) }, ctx);
@@ -261,6 +263,7 @@ impl HandoffSender {
                 let held = self.held.borrow_mut().take();
                 self.in_turn(async move { Some(flip(&context, outbound, held, partition).await) }, ctx);
             }
+
             SendingEffect::Drop(generation) => {
                 self.snapshots.borrow_mut().clear();
                 self.in_turn(
@@ -500,6 +503,7 @@ async fn scan(
                 Err(why) => return SendingEvent::Failed(why),
             };
             unreadable += scanned.unreadable;
+
             match scanned.last {
                 Some(key) => {
                     // No item passed the filter. Continue without telling the receiver.
@@ -522,6 +526,7 @@ async fn scan(
                 None => {}
             }
         }
+
         (stream, range.after) = (stream + 1, None);
     }
 

@@ -96,6 +96,7 @@ impl ClusterAdministration {
             && super::setting_administration::are_features_known(&self.node)
     }
 
+    /// Serves the requests of operators through this node and its ring manager.
     pub fn new(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>) -> Self {
         Self { node, ring_manager }
     }
@@ -162,6 +163,7 @@ impl Administration for ClusterAdministration {
         let total = state.size().count() as f64;
         let metadata = self.node.metadata.current();
         let said = |node| metadata.said(node);
+
         let members = state
             .members()
             .map(|(node, member)| {
@@ -188,6 +190,7 @@ impl Administration for ClusterAdministration {
                 }
             })
             .collect::<Vec<_>>();
+
         let mut members = members;
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
 

@@ -21,24 +21,33 @@ use std::sync::atomic::Ordering;
 /// What does not change about a module.
 #[derive(Clone, Copy)]
 pub struct ModuleFacts {
+    /// The name of the service, which is the same in both clusters.
     pub name: &'static str,
+    /// The version of the encoding of its items.
     pub item_version: u16,
     /// `None` if for ever.
     pub deletions_kept_ms: Option<u64>,
+    /// Whether it stores timers, messages and effects among its items.
     pub has_jobs: bool,
+    /// Whether its items are only in memory, and are lost when the node stops.
     pub is_in_memory: bool,
 }
 
 /// An [`Item`] of any module.
 pub trait AnyItem {
+    /// The key under which the item is stored.
     fn key(&self) -> Vec<u8>;
+    /// The bytes whose hash decides the item's partition.
     fn routing_key(&self) -> &[u8];
+    /// An estimate of its size, for the limits of pages.
     fn bytes_about(&self) -> usize;
+    /// Whether it only records that something was deleted.
     fn is_deletion(&self) -> bool;
     /// Whether it is a job that is not done.
     fn is_open_job(&self) -> bool;
     /// Replaces the content of `out` by the item, as it is encoded in transfers.
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), String>;
+    /// A hash of its state, by which two clusters compare it. `scratch` is a buffer to reuse.
     fn fingerprint(&self, prints: &Fingerprints, scratch: &mut Vec<u8>) -> Result<[u8; 8], String>;
 }
 
@@ -76,9 +85,12 @@ impl<V: Vnode> AnyItem for Erased<V> {
     }
 }
 
+/// Gets each item of a scan, and says whether the scan goes on.
 pub type VisitAny<'a> = &'a mut dyn FnMut(&dyn AnyItem) -> Result<Flow, String>;
 
+/// A service without its type parameter, as the links to other clusters use it.
 pub trait LinkedService: Send + Sync {
+    /// The name and the fixed properties of the module.
     fn facts(&self) -> ModuleFacts;
     /// Whether this node holds the partition, and has all its data.
     fn is_complete(&self, partition: Partition) -> bool;

@@ -66,6 +66,7 @@ struct HeadRef<'a> {
 /// The head of a request: addressee and role.
 #[derive(Deserialize)]
 pub struct RequestHead {
+    /// The name of the service that gets the request.
     pub service: String,
     payload_version: u16,
     partition: Partition,
@@ -163,6 +164,7 @@ impl<V: Vnode> Sink<V> for RemoteSink {
 /// A question of an exchange, with the hash tree that it is about.
 #[derive(Serialize, Deserialize)]
 pub struct TreesAsked {
+    /// The name of the service that has the tree.
     pub service: String,
     /// How the sender computes fingerprints; see `anti_entropy::layout`.
     pub(crate) layout: u32,
@@ -174,6 +176,7 @@ pub struct TreesAsked {
 /// A root comparison: asks for the roots of many hash trees.
 #[derive(Serialize, Deserialize)]
 pub struct RootsAsked {
+    /// The name of the service that has the trees.
     pub service: String,
     /// How the sender computes fingerprints; see `anti_entropy::layout`.
     pub(crate) layout: u32,

@@ -76,6 +76,7 @@ pub struct ServiceCore<V: Vnode> {
     pub(crate) actors: Option<Actors<V>>,
     /// Set by a module whose coordinators in earlier releases need help.
     pub(crate) amend_answer: OnceLock<AmendAnswer<V>>,
+    /// The mailbox of the vnode master. Set when that has started.
     pub master: OnceLock<Postbox<VnodeMaster<V>>>,
     /// Set by the writes of clients, and cleared by whoever looks at it. Repairs and links do not set it.
     pub(crate) was_written: AtomicBool,

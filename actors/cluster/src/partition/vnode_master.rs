@@ -214,6 +214,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 );
                 self.service.node.telemetry.vnode_restarts.increment();
             }
+
             Some(VnodeState::Starting { waiting } | VnodeState::Frozen { waiting }) => {
                 if waiting.len() < WAITING_REQUESTS_MAX {
                     waiting.push(request);
@@ -222,6 +223,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 }
                 return;
             }
+
             Some(VnodeState::Resting { until, reason }) if now < *until => {
                 let pause = (*until - now).as_millis();
                 let why = format!("{reason}; started again in {pause} ms");

@@ -91,8 +91,10 @@ impl<'a, V: Vnode> Covering<'a, V> {
         if let Some(refusal) = self.service.not_serving() {
             return Err(refusal);
         }
+
         let Some((slot, begun)) = core.listings.begin() else { return Err(Refusal::Overloaded) };
         node.telemetry.listings.increment();
+
         let now = node.clock.moment();
         let options = ListingOptions {
             n: self.replicas.map_or(node.quorum.n_val, |n| n.clamp(1, node.quorum.n_val)),
@@ -103,6 +105,7 @@ impl<'a, V: Vnode> Covering<'a, V> {
             rows_max: self.rows_max,
             deadline: now + self.within,
         };
+
         Ok(Listing {
             replicas: options.n,
             deadline: options.deadline,
@@ -362,6 +365,7 @@ impl<V: Vnode> Stream for Listing<V> {
                     core.node.telemetry.listings_failed.increment();
                     return Poll::Ready(Some(Err(failure)));
                 }
+
                 Step::Wait(until) => {
                     this.report_late_nodes(now);
                     let until = this.slot.short_until().map_or(until, |leaves| leaves.min(until));
@@ -372,6 +376,7 @@ impl<V: Vnode> Stream for Listing<V> {
                         }
                         inbox.waker = Some(cx.waker().clone());
                     }
+
                     if !this.is_due(cx, now, until) {
                         return Poll::Pending;
                     }

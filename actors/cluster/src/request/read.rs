@@ -198,6 +198,7 @@ impl<V: Vnode> ReadGather<V> {
         let clock = &self.service.0.node.clock;
         let mut degraded_until = None;
         let mut waits_for_first = is_cautious && self.digest.is_none();
+
         loop {
             let step = self.state().quorum.step();
             match step {
@@ -219,6 +220,7 @@ impl<V: Vnode> ReadGather<V> {
                 // After the deadline the result is a timeout, not a refusal.
                 ReadStep::Ended(_) if clock.moment() >= self.deadline => return Err(ReadFailure::Deadline),
                 ReadStep::Ended(refusal) => return Err(ReadFailure::Refused(refusal)),
+
                 ReadStep::Wait => {
                     let now = clock.moment();
                     let waited = degraded_until.is_some_and(|until| now >= until);
@@ -378,11 +380,13 @@ impl<V: Vnode> ReadGather<V> {
                     }
                     again
                 };
+
                 if again {
                     return self.ask(replica);
                 }
                 ReadAnswer::Refused(moving())
             }
+
             VnodeAnswer::Reply { reply, complete } => {
                 if let Some(place) = self.state().places.get_mut(replica) {
                     place.reply = Some(reply);

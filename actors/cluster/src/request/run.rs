@@ -281,11 +281,13 @@ impl<V: Vnode> KeyRequest<'_, V> {
         if let Some(refusal) = self.without_space(&[], Some(&command)) {
             return Ok(WriteResult::refused(refusal));
         }
+
         let mut preflist = self.preflist(&rules);
         let mut quorum = match self.write_quorum(rules, &preflist) {
             Ok(quorum) => quorum,
             Err(refusal) => return Ok(WriteResult::refused(refusal)),
         };
+
         let command = Command::new(&command, ReplicaOrder::ToRun(self.runner), deadline, rules.dw > 0);
         let mut may_have_run = false;
         let CommandResult { replica, at, reply, mut changed, mut durable, unsettled } = loop {
@@ -294,9 +296,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 Err(verdict) => verdict,
             };
             may_have_run |= verdict == Verdict::Unknown;
+
             // The caller of a pinned command reads again after these, and needs no other node for that.
             let is_outdated = command.pinned().is_some()
                 && matches!(&verdict, Verdict::Refused(why) if *why == Refusal::Incomplete || *why == moving());
+
             // Nodes that replace lost ones may run the command, if it may run twice.
             if !is_outdated && (!may_have_run || command.again().is_some()) {
                 let next = self
@@ -309,6 +313,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
                     continue;
                 }
             }
+
             if may_have_run {
                 verdict = Verdict::Unknown;
                 objections.failure = command.failure.get().cloned();
@@ -321,10 +326,12 @@ impl<V: Vnode> KeyRequest<'_, V> {
         if unsettled && !changed.is_empty() && V::is_settled(command.first) {
             (changed, durable) = Box::pin(self.settle(&at, &command, (changed, durable))).await;
         }
+
         if let Some(place) = preflist.get_mut(replica) {
             *place = at;
         }
         quorum.relocate(replica, at.node, at.role == Role::Primary);
+
         let changed_nothing = changed.is_empty();
         let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
         let gather = WriteGather::new(self.service, quorum, &preflist, changed, sending);
@@ -332,10 +339,12 @@ impl<V: Vnode> KeyRequest<'_, V> {
         if changed_nothing {
             return Ok(gather.written(Verdict::Done, Some(reply), rules.w));
         }
+
         self.service.0.note_write();
         for other in (0..gather.replicas()).filter(|other| *other != replica) {
             gather.send(other);
         }
+
         let verdict = self.wait_for(&gather, deadline).await;
         *objections = Objections { ran_at: Some(at), ..std::mem::take(&mut gather.objections()) };
         Ok(gather.written(verdict, Some(reply), rules.w))
@@ -389,16 +398,19 @@ impl<V: Vnode> KeyRequest<'_, V> {
                     Some(coordinated) if verdict != Verdict::Unknown => return Ok(coordinated),
                     _ => return Err(verdict),
                 },
+
                 CoordinationStep::Ask { replica, complete_only, again } => {
                     let Some(entry) = command.pinned().or(preflist.get(replica)) else { continue };
                     let wait_max =
                         node.peers.command_latencies.command_hedge_delay(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
+
                     waits_for.push(entry.node);
                     asked.push(Box::pin(async move {
                         (replica, again, self.run_following(*entry, complete_only, command, again).await)
                     }));
                 }
+
                 CoordinationStep::Wait => {
                     let hurries = late_at < command.deadline && coordination.has_another();
                     let until = if hurries { late_at } else { command.deadline };

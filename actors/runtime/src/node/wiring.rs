@@ -249,6 +249,7 @@ impl Wiring {
                 let by = from.node;
                 spawn(async move { introduction::serve(node, manager, by, &body, respond).await });
             }
+
             families::GOING_OVER if !from.guest => {
                 spawn(async move { founding::serve_going_over(node, manager, &body, respond).await });
             }
@@ -305,8 +306,10 @@ impl NetworkHandler for Wiring {
                     hooks.messages.clone().serve(from.node, incoming.body, respond);
                 }
             }
+
             (_, Some(respond)) => self.control_request(from, &incoming, respond),
             (_, None) if from.guest => {}
+
             (families::DETECTOR, None) => {
                 self.tell_agent(AgentMessage::Datagram(from.node, incoming.body));
             }

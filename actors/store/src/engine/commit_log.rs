@@ -109,10 +109,12 @@ impl Journal {
     pub(super) fn open(directory: &Path, number: u64, bytes: u64) -> io::Result<Self> {
         let file =
             File::options().write(true).create(true).truncate(false).open(path_of(directory, number))?;
+        // Cut first, then extend with zeros. Otherwise old bytes after the last record could be read as records.
         file.set_len(bytes)?;
         file.set_len(bytes.max(JOURNAL_BYTES))?;
 
         file.sync_all()?;
+        // Without this, a power loss could remove a new file together with its synced commits.
         File::open(directory)?.sync_all()?;
         Ok(Self { number, file: Arc::new(file), bytes })
     }
@@ -149,6 +151,7 @@ pub(super) fn note_oldest(directory: &Path, number: u64) -> io::Result<()> {
 
 /// Removes the oldest journals. One that comes back is not read, because its rows could replace later ones.
 pub(super) fn remove(directory: &Path, numbers: std::ops::Range<u64>) -> io::Result<()> {
+    // The number comes first. Otherwise a start after a crash would take the removed journals for lost ones.
     note_oldest(directory, numbers.end)?;
     for number in numbers {
         match fs::remove_file(path_of(directory, number)) {
@@ -169,10 +172,12 @@ impl Read for PastBadPages {
             read => return read,
         }
 
+        // Read only to the end of this page, so that one bad page does not hide the good ones around it.
         let position = self.0.stream_position()?;
         let bytes = buffer.len().min((PAGE_BYTES - position % PAGE_BYTES) as usize);
         self.0.read(&mut buffer[..bytes]).or_else(|_| {
             let bytes = bytes.min(self.0.metadata()?.len().saturating_sub(position) as usize);
+            // Not zeros: these would look like the regular end of the journal.
             buffer[..bytes].fill(0xff);
             self.0.seek(SeekFrom::Current(bytes as i64)).map(|_| bytes)
         })
@@ -242,6 +247,7 @@ impl<R: Read + Seek> Records<R> {
         let mut head = [[0; 8]; 2];
         self.source.read_exact(head.as_flattened_mut())?;
         let [bytes, checksum] = head.map(u64::from_le_bytes);
+        // The length may be damaged, so it is checked before memory is allocated for it.
         if !(8..=left).contains(&bytes) {
             return Ok(None);
         }
@@ -267,6 +273,7 @@ impl<R: Read + Seek> Records<R> {
             if self.body.len() < READ_BYTES {
                 return Ok(None);
             }
+            // The chunks overlap, because a salt may lie across their border.
             start += (READ_BYTES - salt.len()) as u64;
         }
     }
@@ -298,6 +305,8 @@ pub(super) fn read(
         }
         has_garbage = true;
 
+        // A damaged length does not lead to the next record, but the salt does. Clients do not know the salt, so a
+        // value cannot pass for a record.
         let next = salt.map(|salt| records.search(position, &salt)).transpose()?.flatten();
         let Some(next) = next else { return Ok(true) };
         position = records.source.seek(SeekFrom::Start(next))?;

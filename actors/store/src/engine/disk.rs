@@ -1,6 +1,6 @@
 //! The store on disk: lsm-tree keeps the tables, with a keyspace for each data generation of a vnode (`catalog`). Rows
 //! reach them through journals and buffers of our own (`writer`). This module opens these parts and converts their
-//! errors. `storage` decides when to commit and sync, and the node what to do about damage.
+//! errors. The root of this crate decides when to commit and sync, and the node what to do about damage.
 
 use super::engine_log;
 use super::format::{self, Format};
@@ -53,7 +53,9 @@ pub struct DiskStore {
 
 /// The damage that a start has found.
 pub struct Findings {
+    /// Names the journal and the commits, if some are missing and no crash explains it.
     pub lost_commits: Option<String>,
+    /// The damaged keyspaces, each with the cause.
     pub damaged: BTreeMap<KeyspaceId, String>,
 }
 

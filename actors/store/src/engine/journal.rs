@@ -36,10 +36,12 @@ impl Front {
             position: 0,
             checksum: Xxh3::new(),
         };
+
         let mut bytes = 0;
         while batches.pass_one()? {
             bytes = batches.position;
         }
+
         journal.seek(SeekFrom::Start(bytes))?;
         Ok(Self { bytes, torn: !is_zeros(BufReader::with_capacity(CHUNK_BYTES, journal))? })
     }
@@ -94,8 +96,10 @@ impl<R: BufRead> Batches<R> {
         if self.u8()? != START {
             return Ok(false);
         }
+
         let entries = u32::from_le_bytes(self.array()?);
         self.pass(8)?;
+
         self.checksum.reset();
         for _ in 0..entries {
             match self.u8()? {
@@ -110,6 +114,8 @@ impl<R: BufRead> Batches<R> {
                 _ => return Ok(false),
             }
         }
+
+        // Taken here, because reading the end of the batch also updates the checksum.
         let checksum = self.checksum.digest();
         Ok(self.u8()? == END && u64::from_le_bytes(self.array()?) == checksum && self.array()? == *END_MAGIC)
     }

@@ -65,6 +65,7 @@ impl Recovery {
         let catalog = Catalog::new(options, lock);
         let mut recovery =
             Self { store, format, catalog, names, traces, pace, free_number: 1, has_unknown_record: false };
+
         if format == Format::Second {
             recovery.names = recovery.catalog.earlier_names().map_err(|fault| recovery.refusal(fault))?;
         }
@@ -78,6 +79,7 @@ impl Recovery {
             may_have_lost_power: false,
             flushed: recovery.traces.values().filter_map(|trace| trace.flushed).max().unwrap_or(0),
         };
+
         let mut apply = |journal, record: Found<'_>| recovery.apply(journal, &record);
         let unreadable = |error: ringwork_platform::files::FileError| StoreError::Broken(error.to_string());
         let survey = replay::survey(&store, expectation, &mut apply).map_err(unreadable)?;
@@ -253,12 +255,14 @@ impl Recovery {
     pub(super) fn finish(mut self, survey: Survey) -> Result<Writer, StoreError> {
         let store = self.store.clone();
         let salt = self.format.salt().map_or_else(format::new_salt, Ok).map_err(broken(&store))?;
+        // This comes first: the steps below remove the damaged files.
         let unused = self.keep_damaged_files(&survey).map_err(broken(&store))?;
         let (oldest_journal, journal) = self.continue_journal(&survey).map_err(broken(&store))?;
 
         let Self { format, catalog, mut names, traces, mut pace, free_number, .. } = self;
         let unknown = BTreeMap::from_iter(names.extract_if(.., |_, name| name.needed == Needed::Unknown));
         let signals = Arc::new(Signals::after(survey.last_sequence));
+
         let mut keyspaces = vec![None; traces.len()];
         for (number, Trace { slot, tree, buffer, removals, lost, damage, .. }) in traces {
             let Some(name) = names.remove(&number) else {
@@ -279,10 +283,13 @@ impl Recovery {
         let opened =
             Opened { catalog, salt, signals, keyspaces, unknown, pace, free_number, oldest_journal, journal };
         let writer = Writer::new(&store, opened)?;
+
         writer.write_names()?;
         if survey.loss.is_some() {
             writer.write_buffers_again()?;
         }
+
+        // The names and rows must be on disk in the newest journal before the older ones are removed.
         writer.sync()?;
         writer.remove_flushed_journals()?;
 
@@ -345,12 +352,16 @@ impl Recovery {
 
         // A journal is created before the previous one ends, so that one may be incomplete or not synced, too.
         let last_used = journals.iter().rposition(|journal| journal.bytes > 0).unwrap_or(0);
+
         let mut newest = None;
         for journal in &journals[last_used..] {
+            // If a sync failed in the last run, these records may be only in the page cache, and a new sync would skip
+            // them.
             commit_log::write_again(&self.store, journal.number, journal.synced_bytes..journal.bytes)?;
             newest = Some(Journal::open(&self.store, journal.number, journal.bytes)?);
         }
         let newest = newest.map_or_else(|| Journal::open(&self.store, survey.oldest, 0), Ok)?;
+
         if !survey.is_oldest_noted {
             commit_log::note_oldest(&self.store, survey.oldest)?;
         }

@@ -85,10 +85,12 @@ pub(super) fn survey(
             if !std::mem::replace(&mut has_begun, true) && !is_at_start {
                 continuity.lack_start();
             }
+
             // A journal is synced before the next one gets a record.
             if found.range.start == 0 {
                 continuity.note_synced(found.sequence.saturating_sub(1));
             }
+            // Records after a gap count, too: they can prove that the missing ones were synced.
             continuity.note_synced(found.synced());
             last_sequence = last_sequence.max(found.sequence);
 
@@ -109,6 +111,7 @@ pub(super) fn survey(
     if !has_begun && (expectation.has_records || is_oldest_missing) {
         continuity.lack_start();
     }
+
     let loss = continuity.loss(expectation.may_have_lost_power);
     let loss = loss.map(|what| format!("{}: {what}", suspect(store, oldest, &journals)));
     Ok(Survey { oldest, is_oldest_noted: noted.is_some(), journals, obsolete, last_sequence, loss })

@@ -177,6 +177,7 @@ impl Writer {
             }
         };
 
+        // A commit that waits for room must see the failure, because no flush will end any more.
         let first = self.failure.get_or_init(|| error).clone();
         self.progress.notify_all();
         Err(first)
@@ -224,6 +225,7 @@ impl Writer {
         let State { journal, record, keyspaces, pace, .. } = &mut *state;
         let keyspace_of = |write: &Write| keyspaces.get(write.tree.0 as usize)?.as_ref();
 
+        // The whole record is encoded first, so a row that is refused leaves journal and buffers unchanged.
         let sequence = self.last_sequence() + 1;
         record.begin(sequence, &self.salt, self.synced.load(Ordering::Relaxed));
         for write in writes.as_slice() {
@@ -243,6 +245,8 @@ impl Writer {
                 unsorted.push(keyspace.clone());
             }
         }
+
+        // Only after all rows are in their buffers, so that no reader sees a part of the commit.
         self.signals.visible.store(sequence, Ordering::Release);
 
         if state.flusher_sleeps && (state.is_journal_full() || state.due_flush().is_some()) {
@@ -256,6 +260,7 @@ impl Writer {
     /// Makes all earlier commits durable. Others can commit meanwhile.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         let mut mark = locked(&self.sync_lock);
+        // Read under one lock: a commit that arrives during the sync must not count as synced.
         let (file, sequence) = {
             let state = self.state();
             (state.journal.file.clone(), self.last_sequence())
@@ -268,6 +273,7 @@ impl Writer {
             return self.check();
         }
         self.attempt("syncing", || file.sync_data())?;
+        // Only after the sync. A start takes a missing commit up to this number for damage.
         self.attempt("recording a sync", || mark.set(sequence).map_err(std::io::Error::other))?;
         self.synced.store(sequence, Ordering::Relaxed);
         Ok(())
@@ -298,6 +304,7 @@ impl Writer {
         let sequence = self.last_sequence();
         drop(state);
 
+        // Otherwise a power loss could keep a commit's rows in this table, and lose its rows in other keyspaces.
         self.sync()?;
         self.attempt("flushing", || keyspace.write_table(&self.catalog, sequence))?;
 
@@ -329,15 +336,19 @@ impl Writer {
     pub(super) fn begin_journal(&self) -> Result<(), StoreError> {
         let _oldest = locked(&self.oldest_journal);
         let number = self.state().journal.number + 1;
+        // Creating the file takes two syncs, so it is done while commits go on.
         let next = self.attempt("beginning a journal", || Journal::open(&self.directory, number, 0))?;
 
         // The first sync leaves little for the second, for which commits wait.
         self.sync()?;
+
         let mut mark = locked(&self.sync_lock);
         self.is_changing_journal.store(true, Ordering::Relaxed);
         let mut state = self.state();
+        // Commits wait for this sync. A start takes a record in the next journal as proof that this one is synced.
         let synced = self.sync_through(&state.journal.file, self.last_sequence(), &mut mark);
         state.journal = next;
+
         let begun = synced.and_then(|()| self.append_names(&mut state));
         self.is_changing_journal.store(false, Ordering::Relaxed);
         begun
@@ -354,6 +365,8 @@ impl Writer {
         // The list says which tables have the rows now.
         self.append_names(&mut state)?;
         drop(state);
+
+        // The list must be on disk before the journals with the earlier lists are removed.
         self.sync()?;
         self.attempt("removing a journal", || commit_log::remove(&self.directory, *oldest..needed))?;
         *oldest = needed;

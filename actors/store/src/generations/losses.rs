@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 /// What a start knows about the data in the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Loss {
+    /// No loss is known.
     None,
     /// The store replaces a lost one, or may be old. All partitions are rebuilt.
     Writes,
@@ -119,7 +120,7 @@ impl Generations {
         repaired == Some(true)
     }
 
-    /// See [`Held::set_aside`]. The partition must be held back.
+    /// See `Held::set_aside`. The partition must be held back.
     pub fn set_aside(
         &self,
         partition: Partition,

@@ -27,6 +27,7 @@ const COMPARED: &[u8] = &[1];
 /// The head of the request. The encoded question follows.
 #[derive(Serialize, Deserialize)]
 pub struct PageHead {
+    /// The name of the service that is listed.
     pub service: String,
     question_version: u16,
     row_version: u16,

@@ -230,15 +230,18 @@ impl<V: Vnode> RunningVnode<V> {
         let watchers = self.service.watchers.clone();
         let origin = reply.origin();
         let is_echoed = planted(Mutant::MarkEveryArrival);
+
         for item in items {
             let key = self.dirty_keys.is_some().then(|| item.key());
             let fed = self.fed_key(&item).filter(|_| origin.is_some() || !planted(Mutant::SkipRepairedItems));
             let heard = watchers.interested_in(&item);
+
             match self.turn(|vnode, _| vnode.merge(item)) {
                 Ok(TurnOutput { value, sealed, .. }) => {
                     all.writes.extend(sealed.writes);
                     all.sequence = all.sequence.max(sealed.sequence);
                     all.wait_for = all.wait_for.max(sealed.wait_for);
+
                     if value == Merged::Conflicting {
                         self.service.node.telemetry.merge_conflicts.increment();
                     }

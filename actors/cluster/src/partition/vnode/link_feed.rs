@@ -35,7 +35,9 @@ const MARKS_OF_A_NODE_MAX: usize = 1 << 19;
 /// The feed that a sender reads. If any of this differs from the vnode's feed, a new one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedName {
+    /// Identifies the link and the module.
     pub id: FeedId,
+    /// The feed follows the keys that hash to this partition.
     pub group: Partition,
     /// Changes from this cluster are not marked.
     pub target: Option<ClusterId>,
@@ -45,18 +47,25 @@ pub struct FeedName {
 
 /// All marked keys, and the items as they are now.
 pub struct LinkChanges {
+    /// The run of the feed. A confirmation has to name it.
     pub run: MarkCount,
+    /// The data generation that the items are from.
     pub generation: Generation,
+    /// How far the comparison with the target has got.
     pub comparison: Comparison,
     /// In ascending order.
     pub keys: Vec<(Vec<u8>, Change)>,
+    /// The items of the vnode at the moment when the keys were read.
     pub items: Snapshot,
 }
 
 /// What the target has for good. It counts only for the run of the feed from which it was read.
 pub struct Confirmation {
+    /// The run of the feed from which the keys were read.
     pub run: MarkCount,
+    /// Each key with the change that was sent. A key that has changed again stays marked.
     pub keys: Vec<(Vec<u8>, Change)>,
+    /// The new state of the comparison, if a page of it was sent.
     pub comparison: Option<Comparison>,
     /// The keys that the target has not taken. They are marked before the comparison moves past them.
     pub refused: Vec<Vec<u8>>,
@@ -64,7 +73,9 @@ pub struct Confirmation {
 
 /// Tasks from a sender.
 pub enum LinkTask {
+    /// Return the changes of a feed. If there is no such feed, begin it.
     Read(FeedName, oneshot::Sender<Result<LinkChanges, StoreError>>),
+    /// Remove the marks of what the target has, and store the progress of the comparison.
     Confirm(Confirmation),
     /// Stop marking. The caller removes the rows of a stored feed.
     End(FeedId, Partition),
@@ -81,7 +92,9 @@ impl Wire for FeedRecord {}
 
 /// The rows of a feed: its record under `link.SERVICE.PARTITION.ID`, and each mark under that, a dot and its key.
 pub struct FeedRows {
+    /// Identifies the link and the module.
     pub id: FeedId,
+    /// The partition whose vnode has the feed.
     pub partition: Partition,
     slot: TreeSlot,
     record_key: String,

@@ -33,10 +33,12 @@ impl<V: Vnode> RunningVnode<V> {
         state.host.committed(Sequence(self.committed.load(Ordering::Acquire)));
         let snapshot = state.host.snapshot();
         let size = node.ring.load().size();
+
         self.after_what_is_seen(move |result| {
             if let Err(error) = result {
                 return reply.answer(VnodeAnswer::Failed(error.to_string()));
             }
+
             let holder = Arc::new(Mutex::new(Some(reply)));
             let inner = holder.clone();
             let spawner = node.spawner.clone();
@@ -46,6 +48,7 @@ impl<V: Vnode> RunningVnode<V> {
                     node.telemetry.requests_expired.increment();
                     return reply.answer(VnodeAnswer::Refused(Refusal::Expired));
                 }
+
                 let PageAsk { question, bounds } = ask;
                 let read = || read_page::<V>(&snapshot, &question, &bounds, partition, size);
                 reply.answer(match catch_unwind(AssertUnwindSafe(read)) {
@@ -59,6 +62,7 @@ impl<V: Vnode> RunningVnode<V> {
                     }
                 });
             });
+
             if queued.is_err()
                 && let Some(reply) = take(&holder)
             {

@@ -183,6 +183,7 @@ impl<V: Vnode> RunningVnode<V> {
                     let _ = done.send(shown);
                 });
             }
+
             TreeTask::Build(done) => {
                 let building = keeper.begin();
                 // Differences are repaired later, and their items then have to be found in the store.

@@ -1,5 +1,5 @@
 //! The requests of one write to items: the read before it, and the write itself. Core decides what they contain
-//! ([`prepared`]).
+//! (`prepared`).
 
 use super::{At, CallError, Id, done};
 use crate::request::write::OnDecline;
