@@ -1,6 +1,5 @@
 //! Benchmark of the cost that anti-entropy hash trees add to a chat turn. Messages are merged one by one without being
-//! stored, once without change tracking and once with trees. No node is involved; docs/measurements.md has the figures
-//! for whole nodes.
+//! stored, once without change tracking and once with trees. No node is involved.
 //!
 //! Run: `cargo bench --bench trees` (some ten seconds).
 

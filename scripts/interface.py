@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that programs of earlier releases keep compiling, and that the documented interface stays small.
+"""Checks that programs of earlier releases keep compiling, and that the interface grows only by what the manual names.
 
     scripts/interface.py                    compares the working tree with every release in tests/released
     scripts/interface.py --record COMMIT    stores the interface of a new release there
@@ -8,6 +8,10 @@ An interface is a set of facts, such as "this path names that type" or "this met
 rustdoc's JSON. A release's facts must still hold. Only the differences between the first two releases are accepted, so
 that list cannot grow. cargo-semver-checks cannot do this here: it does not follow re-exports between crates, counts
 hidden items as removed, and does not compare types.
+
+What only our own crates need is not recorded, and may change in any release: the inner crates, all below a module
+`internal`, and new members of released types that the documentation does not show. A method has no path of its own, so
+it cannot be put under `internal`.
 """
 
 import gzip
@@ -26,6 +30,13 @@ ROOT = Path(__file__).resolve().parent.parent
 RELEASES = ["53a7b6e", "fb13881", "ae17ef0", "8d0a28a1"]
 FACADE_CRATES = ["ringwork", "ringwork_node", "ringwork_sim"]
 FACADE_ITEMS_MAX = 300
+# Programs reach these only through `internal`, or through the paths that other crates have for their items.
+INNER_CRATES = {
+    f"ringwork_{name}"
+    for name in ("cli", "cluster", "http", "net", "platform", "replication", "ring", "server", "signals", "store")
+}
+# Only tests switch on the feature that has it.
+OF_TESTS = "‹ringwork_core::mutant::plant›"
 # The compiler implements these by itself, and programs cannot or should not rely on them.
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "UnwindSafe", "RefUnwindSafe", "TrivialClone"}
 # Facts that a type cannot gain: a program may list all its members, or implement all that it requires.
@@ -69,7 +80,8 @@ class Interface:
         self.described: set[str] = set()
         self.documented: set[str] = set()
         self.visible_members: dict[str, set[str]] = {}
-        for name, crate in self.crates.items():
+        for name in self.crates.keys() - INNER_CRATES:
+            crate = self.crates[name]
             self.walk(crate, crate.root, name, is_shown=name in FACADE_CRATES, parents=())
         for crate in self.crates.values():
             for item in crate.index.values():
@@ -121,6 +133,8 @@ class Interface:
     def walk(self, crate: Crate, module: Json, path: str, is_shown: bool, parents: tuple[int, ...]) -> None:
         for name, home, item, hidden in self.children(crate, module):
             kind, _ = kind_of(item)
+            if name == "internal":
+                continue
             if kind == "module":
                 self.facts.add((f"{path}::{name}", "is a module", ""))
                 if id(item) not in parents:
@@ -128,6 +142,8 @@ class Interface:
                 continue
 
             definition = name if kind == "use" else self.name(home, item["id"])
+            if definition == OF_TESTS:
+                continue
             if is_shown and not hidden:
                 self.documented.add(definition)
             self.facts.add((f"{path}::{name}", f"names the {namespace(item)}", self.aliased(home, item) or definition))
@@ -255,13 +271,16 @@ def record(commit: str) -> None:
     with tempfile.TemporaryDirectory() as directory:
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         subprocess.run(["tar", "--extract", "-C", directory], input=archive, check=True)
-        facts = read_tree(Path(directory), Path(directory) / "target").facts
+        interface = read_tree(Path(directory), Path(directory) / "target")
+
+    new = added(interface, [read_release(earlier) for earlier in RELEASES if earlier != commit])
+    facts = interface.facts - new | promised(interface, new)
     text = "".join("\t".join(fact) + "\n" for fact in sorted(facts))
     stored(commit).write_bytes(gzip.compress(text.encode(), mtime=0))
 
 
-def differences(before: set[Fact], now: set[Fact]) -> set[str]:
-    """What programs that were written against `before` can notice, in its names."""
+def aligned(before: set[Fact], now: set[Fact]) -> tuple[dict[Fact, Fact], dict[Fact, Fact]]:
+    """The facts of both, each under a form that is the same for a fact that still holds."""
     # A definition may have moved or have a new name. Its public paths lead to it.
     paths_now = {(path, kind): name for path, kind, name in now if kind.startswith("names")}
     moved = {name: paths_now[path, kind] for path, kind, name in sorted(before) if (path, kind) in paths_now}
@@ -276,13 +295,53 @@ def differences(before: set[Fact], now: set[Fact]) -> set[str]:
         text = SOURCE_TEXT.sub("", text)
         return re.sub(r"‹[^›]*?(\w+)›", lambda found: found[0] if found[0] in public else found[1], text)
 
-    holds = {(today(subject), kind, today(content)) for subject, kind, content in now}
     expected = {(translated(fact[0]), fact[1], translated(fact[2])): fact for fact in before}
+    return expected, {(today(fact[0]), fact[1], today(fact[2])): fact for fact in now}
+
+
+def added(interface: Interface, releases: list[set[Fact]]) -> set[Fact]:
+    """The facts that no release has."""
+    new = set(interface.facts)
+    for release in releases:
+        expected, holds = aligned(release, interface.facts)
+        new -= {fact for form, fact in holds.items() if form in expected}
+    return new
+
+
+def is_path(fact: Fact) -> bool:
+    return fact[1].startswith("names") or fact[1] == "is a module"
+
+
+def item_name(fact: Fact) -> str:
+    """The name of the item or member that a fact is about."""
+    if is_path(fact):
+        return fact[0].rsplit("::", 1)[-1]
+    member = re.search(r"(\w+)(?:\.\w+)?(?:: |$)", fact[2])
+    return member[1] if member and fact[1] == "has" else ""
+
+
+def promised(interface: Interface, new: set[Fact]) -> set[Fact]:
+    """The new facts that the next release records: paths, what they lead to, and members that rustdoc shows."""
+    paths = {fact for fact in new if is_path(fact)}
+    items = {fact[2] for fact in paths} - {fact[2] for fact in interface.facts - new if is_path(fact)}
+    shown = interface.facade()
+    return paths | {fact for fact in new if fact[0] in items or f"{fact[0]}::{item_name(fact)}" in shown}
+
+
+def words_of_the_manual() -> set[str]:
+    """The words in the code of the pages for users."""
+    text = "".join(page.read_text() for page in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")])
+    return set(re.findall(r"\w+", " ".join(re.findall(r"```.*?```|`[^`]*`", text, flags=re.DOTALL))))
+
+
+def differences(before: set[Fact], now: set[Fact]) -> set[str]:
+    """What programs that were written against `before` can notice, in its names."""
+    expected, holds = aligned(before, now)
     lost = {f"lost: {' '.join(old)}" for fact, old in expected.items() if fact not in holds and fact[1] != "requires"}
 
     exhaustive = {(subject, part): old[0] for (subject, kind, part), old in expected.items() if kind == "is exhaustive"}
     gained = set()
-    for subject, kind, member in holds - expected.keys():
+    for subject, kind, member in holds.keys() - expected.keys():
         if kind in CLOSED and (name := exhaustive.get((subject, member[: member.find(".") + 1]))):
             gained.add(f"gained: {name} {kind} {member}")
     return lost | gained
@@ -299,6 +358,14 @@ def check() -> bool:
             breaks = {line for line in breaks - differences(release, second) if not WIDENED.match(line)}
         print(*sorted(breaks), f"{commit}: {len(release)} facts, {len(breaks)} new differences", sep="\n")
         is_good &= not breaks
+
+    new = promised(interface, added(interface, [read_release(commit) for commit in RELEASES]))
+    names = {item_name(fact) for fact in new} - {""}
+    unnamed = names - words_of_the_manual()
+    print(f"new in the interface: {', '.join(sorted(names)) or 'nothing'}")
+    for fact in sorted(fact for fact in new if item_name(fact) in unnamed):
+        print(f"{fact[0]}: the manual does not name {item_name(fact)}; put it under `internal`, or hide the member")
+    is_good &= not unnamed
 
     facade = interface.facade()
     print(f"documented: {len(facade)} items with their methods, at most {FACADE_ITEMS_MAX}")

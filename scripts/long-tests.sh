@@ -3,7 +3,7 @@
 # after a change to replication, handoff or storage.
 #
 #   scripts/long-tests.sh                                     many seeds, upgrades, all clients, and tests/long
-#   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     only these clusters, with the sizes of docs/measurements.md
+#   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     only these clusters, at their full size
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -57,6 +57,18 @@ const COMMANDS_HEAD: &str = "
 A subcommand also has the options of the command above it.
 ";
 
+/// This program has no entities. A test in tests/entities takes these parts from one that has.
+const ENTITY_METRICS: &str = concat!(
+    "\n## Entities\n\nA program with [entities](entity-operations.md) also has these.\n\n",
+    "| metric | type | what it shows |\n|---|---|---|\n",
+    include_str!("reference/entity_metrics.md")
+);
+const ENTITY_COMMANDS: &str = concat!(
+    "\n## Entities\n\nA program with [entities](entity-operations.md) also has the following commands.\n",
+    "`PROGRAM` is its name.\n",
+    include_str!("reference/entity_commands.md")
+);
+
 /// The ends of lines of help texts that would be repeated for most commands.
 const COMMON_HELP: [&str; 5] = [
     "The node to ask [env: RINGWORK_NODE=] [default: http://127.0.0.1:8098]",
@@ -105,7 +117,7 @@ pub async fn metrics() -> Result<String, String> {
     for [name, kind, help] in described {
         let _ = writeln!(text, "| `{name}` | {kind} | {help} |");
     }
-    Ok(text)
+    Ok(text + ENTITY_METRICS)
 }
 
 /// The page of commands.
@@ -114,7 +126,7 @@ pub fn commands(program: Command) -> String {
     program.build();
     let mut text = format!("# Commands\n\n{GENERATED}{COMMANDS_HEAD}");
     describe(&mut program, &[], &mut text);
-    text
+    text + ENTITY_COMMANDS
 }
 
 /// Adds the help of the subcommands, without the lines for options that are `inherited` or common.

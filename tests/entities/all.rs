@@ -10,6 +10,7 @@ mod jobs;
 mod nodes;
 mod probe;
 mod quarantine;
+mod reference;
 mod scripts;
 mod seeds;
 mod stored;

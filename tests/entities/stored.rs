@@ -1,5 +1,5 @@
 //! Entities that earlier releases have stored (tests/process/stored). The current program must serve them and go on
-//! with their jobs. scripts/stored-sample.py creates a sample and the list of its expected contents.
+//! with their jobs. tests/drills/stored_sample.py creates a sample and the list of its expected contents.
 
 use ringwork_test_support::client::{Client, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};

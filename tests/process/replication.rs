@@ -1,4 +1,4 @@
-//! `ringwork replication` between single nodes. The simulator and scripts/replication-drill.py have the faults.
+//! `ringwork replication` between single nodes. The simulator and tests/drills/replication.py have the faults.
 
 mod obstacles;
 mod receiver;

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A file this long has usually become two subjects. Tests count as long as they are in the same file.
-const FILE_LINES_MAX: usize = 800;
+const FILE_LINES_MAX: usize = 700;
+/// Without tests. The crates with the routes and the commands of a node have half of that.
+const CRATE_LINES_MAX: usize = 30_000;
 const LINE_CHARACTERS_MAX: usize = 120;
 
 fn root() -> PathBuf {
@@ -57,11 +59,14 @@ fn every_source_file_opens_with_what_it_is_about() {
 #[test]
 fn files_and_lines_are_short() {
     let mut wrong = Vec::new();
-    for (path, text) in files("rs") {
+    for (path, text) in ["rs", "py", "js"].into_iter().flat_map(files) {
         let lines = text.lines().count();
         if lines > FILE_LINES_MAX {
             wrong.push(format!("{}: {lines} lines, at most {FILE_LINES_MAX}", path.display()));
         }
+    }
+
+    for (path, text) in files("rs") {
         for (number, line) in text.lines().enumerate() {
             if line.chars().count() > LINE_CHARACTERS_MAX && !line.contains("http") {
                 wrong.push(format!(
@@ -98,9 +103,9 @@ fn core_and_the_modules_stay_pure() {
     ];
     let mut wrong = Vec::new();
     for (path, text) in files("rs") {
-        let pure = ["actors/core/src", "actors/chat/src", "actors/kv/src", "actors/search/src"]
-            .iter()
-            .any(|home| path.starts_with(home));
+        let is_in_crate = |name| path.starts_with(format!("actors/{name}/src"));
+        let pure = ["ring", "core", "chat", "kv", "search"].into_iter().any(is_in_crate)
+            || path.with_extension("").starts_with("actors/entity/src/raft");
         for (number, line) in text.lines().enumerate().filter(|_| pure) {
             let code = line.split("//").next().unwrap_or_default();
             for word in forbidden.iter().filter(|word| code.contains(**word)) {
@@ -202,7 +207,6 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
         "docs/items.md",
         "docs/actors.md",
         "docs/timers.md",
-        "docs/tutorial.md",
         "docs/vnodes.md",
         "docs/module-tests.md",
     ];
@@ -216,53 +220,19 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
 }
 
 /// For each crate its modules, in the order in which they may import: a module uses those before it, never those after.
-const LAYERS: [(&str, &[&str]); 5] = [
-    (
-        "actors/entity/src",
-        &[
-            "mutant",
-            "error",
-            "raft",
-            "rows",
-            "disk",
-            "placement",
-            "protocol",
-            "encoding",
-            "caller",
-            "entity",
-            "state",
-            "inner_calls",
-            "client",
-            "context",
-            "method",
-            "local",
-            "leader",
-            "host",
-            "operate",
-            "consensus",
-            "admin",
-            "commands",
-            "push",
-            "routes",
-            "hosting",
-            "generated",
-            "simulation",
-            "fuzzing",
-        ],
-    ),
+const LAYERS: [(&str, &[&str]); 8] = [
+    ("actors/ring/src", &["limits", "ids", "ring", "placement"]),
     (
         "actors/core/src",
         &[
             "limits",
-            "ids",
             "mutant",
             "knobs",
-            "ring",
+            "draw",
             "latency",
             "clock",
             "wire",
             "module",
-            "placement",
             "gossip",
             "cluster",
             "listing",
@@ -271,15 +241,13 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "handoff",
             "replication",
             "prelude",
+            "internal",
             "compat",
         ],
     ),
     (
-        "actors/runtime/src",
+        "actors/cluster/src",
         &[
-            "platform",
-            "net",
-            "storage",
             "context",
             "partition",
             "cluster",
@@ -289,86 +257,156 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "actor",
             "repair",
             "handoff",
-            "replication",
             "operator",
-            "node",
             "compat",
         ],
     ),
+    ("actors/http/src", &["percent", "security", "front", "compat"]),
+    ("actors/server/src", &["settings", "logging", "command", "modules", "operate", "server"]),
+    ("actors/cli/src", &["operate", "start", "config", "dev", "program"]),
     (
-        "actors/node/src",
+        "actors/entity/src",
         &[
-            "percent", "settings", "logging", "command", "security", "front", "modules", "operate", "server",
-            "start", "config", "dev", "program", "facade", "compat",
+            "mutant",
+            "error",
+            "raft",
+            "store",
+            "store::rows",
+            "store::disk",
+            "store::placement",
+            "call",
+            "call::protocol",
+            "call::encoding",
+            "call::caller",
+            "call::entity",
+            "call::state",
+            "call::inner_calls",
+            "call::client",
+            "call::context",
+            "call::method",
+            "group",
+            "group::node_state",
+            "group::leader",
+            "group::worker",
+            "group::operate",
+            "group::consensus",
+            "service",
+            "service::admin",
+            "service::commands",
+            "service::push",
+            "service::routes",
+            "service::registration",
+            "generated",
+            "simulation",
+            "fuzzing",
         ],
     ),
-    ("src", &["services", "settings", "server", "create", "reference", "program", "fuzzing", "compat"]),
+    (
+        "src",
+        &[
+            "services",
+            "settings",
+            "server",
+            "create",
+            "reference",
+            "program",
+            "fuzzing",
+            "internal",
+            "compat",
+        ],
+    ),
 ];
 
 /// The module of a file: `cluster/ring_manager.rs` is `["cluster", "ring_manager"]`.
 fn module_of(file: &Path) -> Vec<String> {
-    file.with_extension("").iter().map(|part| part.to_string_lossy().into_owned()).collect()
+    let module = file.with_extension("");
+    module.iter().map(|part| part.to_string_lossy().into_owned()).filter(|part| part != "lib").collect()
 }
 
-/// Where a path in the code of `module` begins, if it names a module of the crate: `crate::a::b` and `super::` of the
-/// right number both lead to `a`.
-fn imported(path: &str, module: &[String]) -> Option<String> {
-    let mut parts = path.split("::");
-    let mut first = parts.next()?;
-    let mut left = if first == "crate" { 0 } else { module.len() };
-    while first == "super" || first == "crate" {
-        if first == "super" {
-            left = left.checked_sub(1)?;
+/// The files of a crate that are built without tests, each with its module and without its own tests.
+fn product_code(home: &Path, all: &[(PathBuf, String)]) -> Vec<(PathBuf, Vec<String>, String)> {
+    let mut sources = Vec::new();
+    let mut of_tests = Vec::new();
+    for (path, text) in all {
+        let Ok(module) = path.strip_prefix(home).map(module_of) else { continue };
+        for after in text.split("#[cfg(test)]\n").skip(1) {
+            let line = after.lines().next().unwrap_or_default();
+            if let Some(name) = line.strip_suffix(';').and_then(|line| line.rsplit("mod ").next()) {
+                of_tests.push([module.clone(), vec![name.to_owned()]].concat());
+            }
         }
-        first = parts.next()?;
+
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        sources.push((path.clone(), module, code.to_owned()));
     }
-    (left == 0).then(|| first.to_owned())
+
+    sources.retain(|(_, module, _)| !of_tests.iter().any(|of_test| module.starts_with(of_test)));
+    sources
+}
+
+/// What a path in the code of `module` names, from the root of the crate. `None` unless it begins with `crate` or
+/// `super`.
+fn imported(path: &str, module: &[String]) -> Option<Vec<String>> {
+    let mut parts = path.split("::").peekable();
+    let mut start = match *parts.peek()? {
+        "crate" => parts.next().map(|_| Vec::new())?,
+        "super" => module.to_vec(),
+        _ => return None,
+    };
+    while parts.next_if_eq(&"super").is_some() {
+        start.pop()?;
+    }
+    Some(start.into_iter().chain(parts.map(str::to_owned)).collect())
+}
+
+/// The innermost layer that a module is in.
+fn layer_of(module: &[String], layers: &[&str]) -> Option<usize> {
+    let path = module.join("::") + "::";
+    layers.iter().rposition(|layer| path.starts_with(&format!("{layer}::")))
 }
 
 #[test]
 fn imports_point_downward() {
+    let all = files("rs");
     let mut wrong = Vec::new();
     for (home, layers) in LAYERS {
-        let sources: Vec<(PathBuf, String)> = files("rs")
-            .into_iter()
-            .filter_map(|(path, text)| Some((path.strip_prefix(home).ok()?.to_owned(), text)))
-            .collect();
-        // Files that only tests are built with.
-        let mut of_tests = Vec::new();
-        for (file, text) in &sources {
-            let module = if file.ends_with("lib.rs") { Vec::new() } else { module_of(file) };
-            for after in text.split("#[cfg(test)]\n").skip(1) {
-                let line = after.lines().next().unwrap_or_default();
-                if let Some(name) = line.strip_suffix(';').and_then(|line| line.rsplit("mod ").next()) {
-                    of_tests.push([module.clone(), vec![name.to_owned()]].concat());
-                }
-            }
-        }
-        for (file, text) in &sources {
-            let module = module_of(file);
-            if of_tests.iter().any(|of_test| module.starts_with(of_test))
-                || ["lib", "main"].contains(&&*module[0])
-            {
+        for (file, module, code) in product_code(Path::new(home), &all) {
+            if module.is_empty() || module == ["main"] {
                 continue;
             }
-            let Some(own) = layers.iter().position(|layer| *layer == module[0]) else {
-                wrong.push(format!("{home}/{}: {} has no place in LAYERS", file.display(), module[0]));
+            let Some(own) = layer_of(&module, layers) else {
+                wrong.push(format!("{}: {} has no place in LAYERS", file.display(), module[0]));
                 continue;
             };
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+
             for (number, line) in code.lines().enumerate() {
                 let line = line.split("//").next().unwrap_or_default();
                 for path in line.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':')) {
-                    let target = imported(path, &module);
-                    // Old names are defined there, and nothing else.
-                    let target = target.filter(|name| name != "compat");
-                    let above = target.and_then(|name| layers.iter().position(|layer| *layer == name));
-                    if above.is_some_and(|place| place > own) {
-                        let place = format!("{home}/{}:{}", file.display(), number + 1);
-                        wrong.push(format!("{place}: {path} stands after {} in LAYERS", module[0]));
+                    let layer = imported(path, &module).and_then(|target| layer_of(&target, layers));
+                    // Old names are defined in `compat`, and nothing else.
+                    if layer.is_some_and(|layer| layer > own && layers[layer] != "compat") {
+                        let place = format!("{}:{}", file.display(), number + 1);
+                        wrong.push(format!("{place}: {path} stands after {} in LAYERS", layers[own]));
                     }
                 }
             }
+        }
+    }
+    complain(wrong);
+}
+
+#[test]
+fn crates_are_small() {
+    let all = files("rs");
+    let mut wrong = Vec::new();
+    for name in fs::read_dir(root().join("actors")).unwrap().map(|entry| entry.unwrap().file_name()) {
+        let code = product_code(&Path::new("actors").join(&name).join("src"), &all);
+        let lines: usize = code.iter().map(|(_, _, code)| code.lines().count()).sum();
+
+        let is_of_node = ["http", "server", "cli", "node"].iter().any(|part| name == *part);
+        let lines_max = if is_of_node { CRATE_LINES_MAX / 2 } else { CRATE_LINES_MAX };
+        if !(1..=lines_max).contains(&lines) {
+            wrong.push(format!("{}: {lines} lines of product code, at most {lines_max}", name.display()));
         }
     }
     complain(wrong);
@@ -380,7 +418,7 @@ fn services_need_only_their_own_crates() {
         ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft"][..]),
         ("ringwork", &["noraft"]),
         ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim"]),
-        ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
+        ("ringwork-chat-service", &["ringwork-kv", "tantivy", "ringwork-cli"]),
         ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
     ] {
         let tree = Command::new(env!("CARGO"))

@@ -5,6 +5,9 @@
 
 #[cfg(feature = "chat-state")]
 pub mod compat;
+/// Empty without the feature `chat-state`.
+#[cfg(not(feature = "chat-state"))]
+pub mod compat {}
 pub mod front;
 pub mod percent;
 pub mod security;

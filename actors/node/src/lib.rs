@@ -22,6 +22,12 @@ pub mod internal {
 
 pub use facade::{modules, node, prelude, program, server, settings, testing};
 /// Declares a fact about a module that holds whether or not it runs, such as its [permissions](modules::Permissions).
+///
+/// ```
+/// use ringwork_node::modules::Permissions;
+///
+/// ringwork_node::declare!(Permissions::of("shop").read(&["browse"]).write(&["order"]).administer(&["set_price"]));
+/// ```
 #[doc(inline)]
 pub use inventory::submit as declare;
 #[doc(hidden)]

@@ -188,7 +188,5 @@ pub mod start {
     pub use ringwork_cli::start::{SettingsArguments, StartArguments, end, run};
 }
 
-#[cfg(feature = "chat-state")]
-pub mod compat {
-    pub use ringwork_http::compat::ChatState;
-}
+// It has `ChatState` whenever the program has chat.
+pub use ringwork_http::compat;

@@ -33,7 +33,7 @@ impl Randomness {
         match &self.0 {
             Source::System => getrandom::fill(&mut bytes).map_err(io::Error::other)?,
             Source::Seeded(draw) => {
-                let mut draw = locked(&draw);
+                let mut draw = locked(draw);
                 for chunk in bytes.chunks_mut(8) {
                     chunk.copy_from_slice(&draw.bits().to_be_bytes()[..chunk.len()]);
                 }

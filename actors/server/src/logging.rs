@@ -73,7 +73,12 @@ pub enum LogError {
     Level(#[from] tracing_subscriber::filter::ParseError),
     /// The log file cannot be opened for writing.
     #[error("log.file: {path} cannot be written: {source}")]
-    File { path: String, source: io::Error },
+    File {
+        /// The value of the setting.
+        path: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
     /// The output or the thread of the logger cannot be set up.
     #[error("logs cannot be started: {0}")]
     Start(#[from] io::Error),

@@ -1,5 +1,5 @@
 //! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
-//! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
+//! and accept new writes. tests/drills/stored_sample.py creates a sample and the list of its expected contents.
 
 use crate::modules::example;
 use ringwork_test_support::client::{Answer, ask};

@@ -6,7 +6,7 @@ use super::{WRITE_PAUSE, WRITE_TRIES, WRITE_WITHIN, attempt};
 use crate::context::backlog::Backlog;
 use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
-use crate::partition::due_jobs::JobOwner;
+use crate::partition::due_jobs::JobRole;
 use crate::partition::items::read_partition;
 use crate::partition::service_core::ServiceCore;
 use crate::request::{KeyRequest, Objections, Service, of_majority};
@@ -51,10 +51,10 @@ pub(super) async fn run<V: Vnode>(service: Arc<ServiceCore<V>>) {
     while let Some(service) = weak.upgrade().filter(|service| !service.node.is_stopping()) {
         let now_ms = service.node.clock.wall_ms();
         let (scans, next_ms) = service.due_jobs.begin(now_ms);
-        for (partition, duty, from_ms) in scans {
+        for (partition, role, from_ms) in scans {
             let job_scan =
                 JobScan { service: Service::new(service.clone()), places: places.clone(), partition };
-            spawn(job_scan.run(duty, from_ms));
+            spawn(job_scan.run(role, from_ms));
         }
         drop(service);
 
@@ -88,13 +88,13 @@ impl<V: Vnode> JobScan<V> {
         &self.service.core().node
     }
 
-    async fn run(self, duty: JobOwner, from_ms: u64) {
-        let (next_ms, pause_ms) = self.take_up(duty, from_ms).await.unwrap_or_else(|why| {
+    async fn run(self, role: JobRole, from_ms: u64) {
+        let (next_ms, pause_ms) = self.take_up(role, from_ms).await.unwrap_or_else(|why| {
             tracing::warn!(service = V::SERVICE, partition = self.partition.0, why, "cannot read the timers");
             (from_ms, RESCAN_AFTER_MS)
         });
         let not_before_ms = if pause_ms == 0 { 0 } else { self.node().clock.wall_ms() + pause_ms };
-        self.service.core().due_jobs.end(self.partition, duty, next_ms, not_before_ms);
+        self.service.core().due_jobs.end(self.partition, role, next_ms, not_before_ms);
     }
 
     fn has_partition(&self) -> bool {
@@ -124,10 +124,10 @@ impl<V: Vnode> JobScan<V> {
     }
 
     /// Starts the jobs that are due. Returns the time from which the next scan has to read, and the pause before it.
-    async fn take_up(&self, duty: JobOwner, from_ms: u64) -> Result<(u64, u64), String> {
+    async fn take_up(&self, role: JobRole, from_ms: u64) -> Result<(u64, u64), String> {
         let node = self.node();
         let now_ms = node.clock.wall_ms();
-        let until_ms = now_ms.saturating_sub(duty.delay_ms());
+        let until_ms = now_ms.saturating_sub(role.delay_ms());
         let mut range = outbox::due_from(from_ms);
         let (mut overdue_ms, mut rows, mut backlog) = (None, 0, Backlog::default());
 
@@ -141,7 +141,7 @@ impl<V: Vnode> JobScan<V> {
 
             let (mut page, next_ms) = self.read(&mut range, until_ms).await?;
             let is_last = page.is_empty() || next_ms > until_ms;
-            if duty == JobOwner::Standby {
+            if role == JobRole::Standby {
                 overdue_ms = overdue_ms.or(page.first().map(|due| due.due_ms));
                 rows += page.len() as u64;
                 for due in page.iter().filter(|due| self.works_off(&due.name)) {
@@ -158,7 +158,7 @@ impl<V: Vnode> JobScan<V> {
             }
         };
 
-        if duty == JobOwner::Standby {
+        if role == JobRole::Standby {
             node.note_backlog(V::SERVICE, self.partition.0, backlog);
         }
         let pause_ms = (rows / RESCANNED_ROWS_PER_MS).clamp(RESCAN_AFTER_MS, RESCAN_AFTER_MS_MAX);

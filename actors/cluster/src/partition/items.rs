@@ -7,14 +7,14 @@ use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswe
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::encode_item;
 use bytes::Bytes;
+use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{ClusterId, Generation, Partition};
-use ringwork_core::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};
-use ringwork_core::membership::Ownership;
-use ringwork_core::preflist::{Judgement, Role};
-use ringwork_core::quorum::Refusal;
+use ringwork_core::module::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};
+use ringwork_core::module::store::{Flow, KeyRange};
+use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
-use ringwork_core::store::{Flow, KeyRange};
-use ringwork_core::vnode::{Item, Vnode};
+use ringwork_core::routing::preflist::{Judgement, Role};
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::{Wire, codec};
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Later;
@@ -294,8 +294,11 @@ fn open<V: Vnode>(
     partition: Partition,
     generation: Generation,
 ) -> Result<OpenGeneration<V>, String> {
-    let keyspace =
-        ringwork_core::store::KeyspaceId::Vnode { service: V::SERVICE.to_owned(), partition, generation };
+    let keyspace = ringwork_core::module::store::KeyspaceId::Vnode {
+        service: V::SERVICE.to_owned(),
+        partition,
+        generation,
+    };
     let opened = service.node.store.open(&keyspace).map_err(|error| error.to_string())?;
     let (handle, host) = Keyspace::new(opened);
     let vnode = V::init(partition, &service.config, handle).map_err(|error| error.to_string())?;

@@ -57,7 +57,7 @@ impl<V: Vnode> Sink<V> for SealedRead<V> {
         let spawner = service.node.spawner.clone();
         let holder = Arc::new(Mutex::new(Some(reply)));
         let inner = holder.clone();
-        let take = |slot: &Mutex<Option<ReplyTo<V>>>| locked(&slot).take();
+        let take = |slot: &Mutex<Option<ReplyTo<V>>>| locked(slot).take();
 
         let queued = spawner.on_pool(move || {
             let Some(reply) = take(&inner) else { return };

@@ -658,7 +658,7 @@ impl<V: Vnode> RunningVnode<V> {
 }
 
 fn take<T>(slot: &std::sync::Mutex<Option<T>>) -> Option<T> {
-    locked(&slot).take()
+    locked(slot).take()
 }
 
 pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> String {

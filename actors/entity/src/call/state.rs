@@ -168,11 +168,11 @@ mod tests {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "kind")]
     enum Peer {
-        GroupWorker { address: IpAddr },
+        Host { address: IpAddr },
     }
 
     fn host() -> Option<Peer> {
-        Some(Peer::GroupWorker { address: [10, 0, 0, 1].into() })
+        Some(Peer::Host { address: [10, 0, 0, 1].into() })
     }
 
     #[derive(Serialize, Deserialize)]

@@ -20,12 +20,7 @@ const DEFAULT_VERBS: [&str; 2] = ["read", "write"];
 const NAME_BYTES_MAX: usize = 64;
 
 /// The permissions that can be granted for a service. Without a declaration it has `read` and `write`.
-///
-/// ```
-/// use ringwork_node::modules::Permissions;
-///
-/// ringwork_node::declare!(Permissions::of("shop").read(&["browse"]).write(&["order"]).administer(&["set_price"]));
-/// ```
+/// `declare!` has an example.
 pub struct Permissions {
     service: &'static str,
     read: &'static [&'static str],

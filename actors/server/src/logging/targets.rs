@@ -54,13 +54,15 @@ pub(super) fn translated(level: &str) -> Vec<String> {
     directives.sort_by_key(|(target, _)| target.len());
 
     let mut all = Vec::new();
-    for (target, rest) in directives.into_iter().filter(|(target, _)| !target.is_empty()) {
+    for (target, rest) in directives.iter().filter(|(target, _)| !target.is_empty()) {
         for (name, path) in NAMES {
             // As in the filter itself, a target applies to every name that begins with it.
-            if name.starts_with(target) {
-                all.push(format!("{path}{rest}"));
-            } else if let Some(inner) = target.strip_prefix(name) {
-                all.push(format!("{path}{inner}{rest}"));
+            let inner = if name.starts_with(target) { Some("") } else { target.strip_prefix(name) };
+            let Some(path) = inner.map(|inner| format!("{path}{inner}")) else { continue };
+
+            // A directive for the path itself is more specific.
+            if directives.iter().all(|(explicit, _)| *explicit != path) {
+                all.push(path + rest);
             }
         }
     }
@@ -90,12 +92,14 @@ mod tests {
 
     #[test]
     fn filters_take_the_released_names() {
-        let level = "warn,ringwork_runtime::net=error,ringwork_runtime=debug,ringwork_node::front=info";
+        let level = "warn,ringwork_runtime::net=error,ringwork_runtime=debug,ringwork_node::front=info,\
+            ringwork_platform=off";
         let subscriber = tracing_subscriber::registry().with(super::super::filter_of(level).unwrap());
 
         tracing::subscriber::with_default(subscriber, || {
             assert!(enabled!(target: "ringwork_store::engine", Level::DEBUG));
             assert!(enabled!(target: "ringwork_runtime::node", Level::DEBUG));
+            assert!(!enabled!(target: "ringwork_platform::time", Level::ERROR));
             assert!(!enabled!(target: "ringwork_net::link", Level::WARN));
             assert!(enabled!(target: "ringwork_http::front::listener", Level::INFO));
             assert!(!enabled!(target: "ringwork_server::server", Level::INFO));

@@ -56,7 +56,9 @@ async fn watch(world: &World, original: u8, clone: &Machine) {
     while world.healthy().contains(&original) && !world.machine(original).was_unwell(begun, world.now()) {
         match clone.ended() {
             Some(why) if why.contains("identity of this node") => return world.count("clones refused"),
-            Some(why) => return world.breaks(format!("a clone of n{original} ended for another reason: {why}")),
+            Some(why) => {
+                return world.breaks(format!("a clone of n{original} ended for another reason: {why}"));
+            }
             None if clone.core().is_some() => {
                 return world.breaks(format!("a clone of n{original} runs beside the original"));
             }

@@ -2,9 +2,9 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use std::sync::atomic::Ordering::Relaxed;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 struct DiskFailure;
 
@@ -22,7 +22,9 @@ impl Fault for DiskFailure {
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a> {
         Box::pin(async move {
             let healthy = world.healthy();
-            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 2) else { return false };
+            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 2) else {
+                return false;
+            };
             let faults = &world.machine(number).disk.faults;
             let before = faults.failed.load(Relaxed);
             world.note(&format!("the disk of n{number} is full"));

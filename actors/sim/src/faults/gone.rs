@@ -4,8 +4,8 @@
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::MachineEvent;
 use crate::world::World;
-use ringwork_core::module::testing::Draw;
 use ringwork_cluster::cluster::administration::Change;
+use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,7 +47,8 @@ impl Fault for Gone {
             let network = &world.around.network;
             let others = || (1..=world.plan().nodes()).filter(|other| *other != victim);
             let links = || others().flat_map(|other| [(victim, other), (other, victim)]);
-            let reconnect = || links().filter(|_| self.is_alive).for_each(|(from, to)| network.mend(from, to));
+            let reconnect =
+                || links().filter(|_| self.is_alive).for_each(|(from, to)| network.mend(from, to));
             if self.is_alive {
                 world.note(&format!("n{victim} is cut off"));
                 links().for_each(|(from, to)| network.cut(from, to));

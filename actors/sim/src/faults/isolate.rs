@@ -22,7 +22,8 @@ impl Fault for Isolate {
         Box::pin(async move {
             let all: Vec<u8> = world.invited.borrow().clone();
             let Some(number) = draw.pick(&all).copied() else { return false };
-            let (away, back) = [(true, true), (true, true), (true, false), (false, true)][draw.below(4) as usize];
+            let (away, back) =
+                [(true, true), (true, true), (true, false), (false, true)][draw.below(4) as usize];
             world.note(&format!("n{number} is cut off: from it {away}, to it {back}"));
             let network = &world.around.network;
             let others = || (1..=world.plan().nodes()).filter(move |other| *other != number);

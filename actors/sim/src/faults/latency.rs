@@ -1,8 +1,8 @@
 //! One direction of one link has a high latency that varies from packet to packet.
 
 use super::{Evidence, Fault, Happening, Kind, between};
-use crate::world::World;
 use crate::network::LinkQuality;
+use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 

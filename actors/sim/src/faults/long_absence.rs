@@ -22,7 +22,9 @@ impl Fault for LongAbsence {
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a> {
         Box::pin(async move {
             let healthy = world.healthy();
-            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() == 0) else { return false };
+            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() == 0) else {
+                return false;
+            };
             world.machine(number).kill(&world.around).await;
             world.while_faults(between(draw, 25_000, 30_000)).await;
             world.start(number);

@@ -1,8 +1,8 @@
 //! All links lose packets, which are retransmitted and arrive late.
 
 use super::{Evidence, Fault, Happening, Kind, between};
-use crate::world::World;
 use crate::network::LinkQuality;
+use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 

@@ -28,7 +28,8 @@ impl Fault for Membership {
 
             match spare.filter(|_| !draw.one_in(3)) {
                 Some(number) => {
-                    let replaced = draw.pick(&invited).copied().filter(|_| draw.one_in(3) && invited.len() > 2);
+                    let replaced =
+                        draw.pick(&invited).copied().filter(|_| draw.one_in(3) && invited.len() > 2);
                     take_in(world, draw, at, number, replaced).await
                 }
                 None => {
@@ -62,7 +63,13 @@ pub(crate) fn spare(world: &World) -> Option<u8> {
 
 /// Starts node `number` and commits its join at node `at`, as a replacement for `replaced` if given. Returns whether
 /// the commit succeeded.
-pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: u8, replaced: Option<u8>) -> bool {
+pub(crate) async fn take_in(
+    world: &Rc<World>,
+    draw: &mut Draw,
+    at: u8,
+    number: u8,
+    replaced: Option<u8>,
+) -> bool {
     world.note(&format!("n{number} is to join, in the place of {replaced:?}"));
     world.invited.borrow_mut().push(number);
     world.start(number);
@@ -70,9 +77,8 @@ pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: 
     // The node stages its join through the seeds; an operator must commit it.
     for _ in 0..20 {
         world.while_faults(between(draw, 200, 1000)).await;
-        let staged = |kind: &str| {
-            world.status(at).is_some_and(|status| status.staged.iter().any(|s| s.kind == kind))
-        };
+        let staged =
+            |kind: &str| world.status(at).is_some_and(|status| status.staged.iter().any(|s| s.kind == kind));
         let replaces = match replaced.filter(|_| staged("join") && !staged("replace")) {
             Some(old) => {
                 let (old, new) = (format!("n{old}"), format!("n{number}"));

@@ -4,10 +4,10 @@
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::{METADATA_NAMESPACE, MetadataChange};
 use crate::world::World;
-use ringwork_core::cluster::metadata::NamespaceName;
-use ringwork_core::module::testing::Draw;
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::context::metadata::change;
+use ringwork_core::cluster::metadata::NamespaceName;
+use ringwork_core::module::testing::Draw;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -75,7 +75,8 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
         change(&core, move |metadata, at| {
             let name = NamespaceName::try_from(METADATA_NAMESPACE).unwrap();
             if let Some(namespace) = metadata.namespace(&name) {
-                let known = namespace.siblings(&key).map(|version| String::from_utf8_lossy(&version.value).into());
+                let known =
+                    namespace.siblings(&key).map(|version| String::from_utf8_lossy(&version.value).into());
                 replaced.lock().unwrap().extend(known);
             }
             match written {

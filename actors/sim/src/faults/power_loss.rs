@@ -2,9 +2,9 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use std::time::Duration;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
+use std::time::Duration;
 
 struct PowerLoss;
 

@@ -47,7 +47,9 @@ impl Fault for ReplicasAway {
             let network = &world.around.network;
             let pairs = || {
                 let others = 1..=world.plan().nodes();
-                others.flat_map(|other| away.iter().map(move |one| (*one, other))).filter(|(one, other)| one != other)
+                others
+                    .flat_map(|other| away.iter().map(move |one| (*one, other)))
+                    .filter(|(one, other)| one != other)
             };
 
             set_paused(world, true);
@@ -69,7 +71,11 @@ impl Fault for ReplicasAway {
                 if !world.faults_on() {
                     break;
                 }
-                let by = if draw.one_in(2) { asked } else { draw.pick(&world.serving()).copied().unwrap_or(asked) };
+                let by = if draw.one_in(2) {
+                    asked
+                } else {
+                    draw.pick(&world.serving()).copied().unwrap_or(asked)
+                };
                 let read = Operation::Read { key: key.clone(), r: 2, whole: true };
                 world.ask(by, read, Duration::from_secs(5)).await;
             }

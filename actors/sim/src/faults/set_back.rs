@@ -27,7 +27,9 @@ impl Fault for SetBack {
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a> {
         Box::pin(async move {
             let healthy = world.healthy();
-            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 1) else { return false };
+            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 1) else {
+                return false;
+            };
             if !self.within_run {
                 world.machine(number).kill(&world.around).await;
             }

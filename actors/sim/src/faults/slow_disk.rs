@@ -2,9 +2,9 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use std::sync::atomic::Ordering::Relaxed;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 struct SlowDisk;
 

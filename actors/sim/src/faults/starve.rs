@@ -1,8 +1,8 @@
 //! A process is scheduled only a tenth of the time.
 
 use super::{Evidence, Fault, Happening, Kind, between};
-use crate::world::World;
 use crate::host::Pace;
+use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 

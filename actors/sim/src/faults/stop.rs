@@ -21,7 +21,9 @@ impl Fault for Stop {
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a> {
         Box::pin(async move {
             let healthy = world.healthy();
-            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 2) else { return false };
+            let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 2) else {
+                return false;
+            };
             world.note(&format!("n{number} is stopped in peace"));
             world.machine(number).stop();
             // Its supervisor starts it again.

@@ -4,9 +4,9 @@
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::faults::membership::{spare, take_in};
 use crate::world::World;
-use ringwork_core::module::testing::Draw;
 use ringwork_cluster::cluster::administration::Change;
 use ringwork_cluster::context::handoff_monitor::Direction;
+use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,7 +57,9 @@ async fn stall_a_giver(world: &Rc<World>, claimant: u8, to: u8) -> Option<u8> {
         let giver = world.machines.iter().filter(|machine| machine.number != claimant).find(|machine| {
             let Some(core) = machine.core() else { return false };
             let running = core.handoff.snapshot().running;
-            running.iter().any(|line| line.direction == Direction::Out && *core.name_of(line.peer) == *format!("n{to}"))
+            running
+                .iter()
+                .any(|line| line.direction == Direction::Out && *core.name_of(line.peer) == *format!("n{to}"))
         });
         if let Some(giver) = giver {
             world.note(&format!("n{} gives to n{to}, and hears nothing for a while", giver.number));

@@ -31,7 +31,8 @@ impl Fault for UnheardLife {
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a> {
         Box::pin(async move {
             let healthy = world.healthy();
-            let (Some(writer), Some(hearer)) = (draw.pick(&healthy).copied(), draw.pick(&healthy).copied()) else {
+            let (Some(writer), Some(hearer)) = (draw.pick(&healthy).copied(), draw.pick(&healthy).copied())
+            else {
                 return false;
             };
             if writer == hearer || healthy.len() < 3 || !world.copies_are_sound() {

@@ -2,8 +2,8 @@
 //! may have been lost, for example in a power loss before the sync.
 
 use super::{Invariant, Promise};
-use crate::history::{History, Outcome, Seen, WriteFacts};
 use crate::final_check::End;
+use crate::history::{History, Outcome, Seen, WriteFacts};
 use crate::world::World;
 use std::collections::BTreeSet;
 
@@ -47,7 +47,9 @@ impl Invariant for AcknowledgedStays {
                     Seen::Count(count) => {
                         let least = of_key().filter(|(_, facts)| !lost(facts)).count() as u64;
                         if *count < least {
-                            return Err(format!("n{node} counts {count} of {key}, {least} were acknowledged"));
+                            return Err(format!(
+                                "n{node} counts {count} of {key}, {least} were acknowledged"
+                            ));
                         }
                     }
                 }

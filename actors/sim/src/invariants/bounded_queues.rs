@@ -21,7 +21,10 @@ impl Invariant for BoundedQueues {
             let limits = core.storage.limits();
             // A turn that began before the limit was reached is always accepted.
             if writes > limits.writes_max + TURN_ITEMS_MAX * 4 || bytes > limits.bytes_max * 2 {
-                return Err(format!("n{}: {writes} writes of {bytes} bytes wait for the disk", machine.number));
+                return Err(format!(
+                    "n{}: {writes} writes of {bytes} bytes wait for the disk",
+                    machine.number
+                ));
             }
         }
         Ok(())

@@ -3,8 +3,8 @@
 //! exempt. Checked after a process ends, after ownership changes, and after healing.
 
 use super::{Invariant, Promise};
-use crate::history::History;
 use crate::final_check::End;
+use crate::history::History;
 use crate::machine::Machine;
 use crate::world::World;
 use ringwork_core::ids::{Generation, Partition};
@@ -34,7 +34,6 @@ pub(crate) fn hops(world: &World) -> u64 {
     world.machines.iter().filter_map(known).max().unwrap_or_default()
 }
 
-
 inventory::submit!(Promise(|| Box::new(ConfirmedIsKept::default())));
 
 /// The partitions that contain each write, by serial.
@@ -45,7 +44,8 @@ fn copies(world: &World) -> BTreeMap<u64, BTreeSet<Partition>> {
         let store = &machine.disk.memory;
         for (partition, generation) in store.keyspaces().unwrap_or_default().iter().filter_map(place_of) {
             let items = service.items(store, partition, generation);
-            for serial in items.values().flat_map(BTreeMap::values).filter_map(|item| service.serial_of(item)) {
+            for serial in items.values().flat_map(BTreeMap::values).filter_map(|item| service.serial_of(item))
+            {
                 copies.entry(serial).or_default().insert(partition);
             }
         }
@@ -80,7 +80,9 @@ fn all_are_kept(world: &World, whole: bool) -> Result<(), String> {
         let has = copies.get(&serial).unwrap_or(&none);
         let lacks = history.places_due(&facts).find(|partition| !has.contains(&Partition(*partition)));
         if let Some(partition) = lacks {
-            return Err(format!("{serial} is not in partition {partition} any more, but in {has:?}: {facts:?}"));
+            return Err(format!(
+                "{serial} is not in partition {partition} any more, but in {has:?}: {facts:?}"
+            ));
         }
         if !wiped && has.len() < history.copies_due(&facts) {
             return Err(format!("{serial} is in no more than {has:?}: {facts:?}"));

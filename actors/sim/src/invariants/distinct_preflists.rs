@@ -3,8 +3,8 @@
 use super::{Invariant, Promise};
 use crate::world::World;
 use ringwork_core::ids::{NodeId, Partition};
-use ringwork_core::routing::preflist::Role;
 use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::preflist::Role;
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -30,11 +30,16 @@ impl Invariant for DistinctPreflists {
                 let list = view.preflist(service, &hash, core.quorum.n_val);
                 let used = |node: NodeId| list.iter().filter(|entry| entry.node == node).count();
                 let twice = list.iter().any(|entry| entry.role == Role::Fallback && used(entry.node) > 1);
-                let free = holders.iter().find(|node| view.can_be_asked(service, **node) && used(**node) == 0);
+                let free =
+                    holders.iter().find(|node| view.can_be_asked(service, **node) && used(**node) == 0);
                 if let Some(free) = free.filter(|_| twice) {
-                    let places: Vec<_> = list.iter().map(|entry| (core.name_of(entry.node), entry.role)).collect();
+                    let places: Vec<_> =
+                        list.iter().map(|entry| (core.name_of(entry.node), entry.role)).collect();
                     let free = core.name_of(*free);
-                    return Err(format!("n{} would ask {places:?} for key{key}, and not {free}", machine.number));
+                    return Err(format!(
+                        "n{} would ask {places:?} for key{key}, and not {free}",
+                        machine.number
+                    ));
                 }
             }
         }

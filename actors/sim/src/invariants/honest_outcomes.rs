@@ -1,8 +1,8 @@
 //! A refused write never takes effect, and no client gets an answer that the API does not define.
 
 use super::{Invariant, Promise};
-use crate::history::{Outcome, Record, Seen};
 use crate::final_check::End;
+use crate::history::{Outcome, Record, Seen};
 use crate::world::World;
 
 #[derive(Default)]
@@ -32,9 +32,12 @@ impl Invariant for HonestOutcomes {
         let writes = world.history.borrow().writes();
         for (key, answers) in &end.shown {
             for (node, outcome) in answers {
-                let Outcome::Read { seen: Seen::Writes { writes: shown, .. }, .. } = outcome else { continue };
+                let Outcome::Read { seen: Seen::Writes { writes: shown, .. }, .. } = outcome else {
+                    continue;
+                };
                 for (serial, _) in shown {
-                    if let Some(facts) = writes.get(serial).filter(|facts| !facts.possible && !facts.deleted) {
+                    if let Some(facts) = writes.get(serial).filter(|facts| !facts.possible && !facts.deleted)
+                    {
                         return Err(format!("n{node} shows {serial} of {key}, which was refused: {facts:?}"));
                     }
                 }

@@ -4,8 +4,8 @@
 //! data. Before that, the one replica that is asked may lack a write that has not reached all replicas.
 
 use super::{Invariant, Promise};
-use crate::history::{History, Outcome, Record, Seen, WriteFacts};
 use crate::final_check::End;
+use crate::history::{History, Outcome, Record, Seen, WriteFacts};
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,7 +31,8 @@ impl Invariant for ListsAreWhole {
         self.waiting.extend(self.looked_at..history.records.len());
         self.looked_at = history.records.len();
         let has_ended = |at: &usize| history.records.get(*at).is_some_and(|record| record.outcome.is_some());
-        let (ended, waiting) = std::mem::take(&mut self.waiting).into_iter().partition::<Vec<_>, _>(has_ended);
+        let (ended, waiting) =
+            std::mem::take(&mut self.waiting).into_iter().partition::<Vec<_>, _>(has_ended);
         self.waiting = waiting;
 
         let lists: Vec<(&Record, &Vec<String>)> = ended
@@ -59,7 +60,8 @@ impl Invariant for ListsAreWhole {
             let is_due = |places: &BTreeMap<u16, Duration>| {
                 places.values().filter(|confirmed| **confirmed < record.begun).count() >= REPLICAS
             };
-            let lacking = confirmed.iter().find(|(key, places)| is_due(places) && !keys.iter().any(|k| k == *key));
+            let lacking =
+                confirmed.iter().find(|(key, places)| is_due(places) && !keys.iter().any(|k| k == *key));
             if let Some((key, places)) = lacking {
                 return Err(format!(
                     "at {:?} n{node} was asked for a list, and it says that it is whole: {keys:?}; {key} was \

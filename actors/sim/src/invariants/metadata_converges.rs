@@ -2,8 +2,8 @@
 //! are present.
 
 use super::{Invariant, Promise};
-use crate::history::{METADATA_NAMESPACE, MetadataChange};
 use crate::final_check::End;
+use crate::history::{METADATA_NAMESPACE, MetadataChange};
 use crate::world::World;
 use ringwork_core::cluster::metadata::NamespaceName;
 use std::collections::BTreeSet;
@@ -51,7 +51,8 @@ impl Invariant for MetadataConverges {
         };
 
         let sure = history.metadata.iter().filter(|change| change.kept && !lost(change));
-        if let Some(back) = sure.clone().flat_map(|change| &change.gone).find(|value| stands.contains(*value)) {
+        if let Some(back) = sure.clone().flat_map(|change| &change.gone).find(|value| stands.contains(*value))
+        {
             return Err(format!("{back} was removed or replaced, and is back"));
         }
 

@@ -4,8 +4,8 @@
 
 use super::{Invariant, Promise};
 use crate::world::World;
-use ringwork_core::ids::ClusterId;
 use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::ClusterId;
 use std::collections::BTreeMap;
 
 /// The node's cluster, and how often its ring file has been lost.
@@ -39,7 +39,10 @@ impl Invariant for NeverBackward {
             }
             for (partition, (was, is)) in ownership.iter().zip(&now.2).enumerate() {
                 if is < was {
-                    return Err(format!("n{}, partition {partition}: from {was:?} to {is:?}", machine.number));
+                    return Err(format!(
+                        "n{}, partition {partition}: from {was:?} to {is:?}",
+                        machine.number
+                    ));
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Reads return only values that were written under that key, each at most once, and no deleted values.
 
 use super::{Invariant, Promise};
-use crate::history::{Operation, Outcome, Seen};
 use crate::final_check::End;
+use crate::history::{Operation, Outcome, Seen};
 use crate::world::World;
 use std::collections::BTreeSet;
 
@@ -29,7 +29,9 @@ impl Invariant for NothingInvented {
                         for (serial, id) in shown {
                             let known = writes.get(serial).filter(|facts| facts.key == *key);
                             let Some(facts) = known else {
-                                return Err(format!("n{node} shows {serial} in {key}, which nobody wrote there"));
+                                return Err(format!(
+                                    "n{node} shows {serial} in {key}, which nobody wrote there"
+                                ));
                             };
                             if !before.insert(*serial) {
                                 return Err(format!("n{node} shows {serial} of {key} twice: {facts:?}"));
@@ -54,7 +56,9 @@ impl Invariant for NothingInvented {
                         });
                         let most = attempts.count() as u64;
                         if *count > most {
-                            return Err(format!("n{node} counts {count} of {key}; at most {most} were asked for"));
+                            return Err(format!(
+                                "n{node} counts {count} of {key}; at most {most} were asked for"
+                            ));
                         }
                     }
                 }

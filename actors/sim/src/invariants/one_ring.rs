@@ -49,7 +49,8 @@ impl Invariant for OneRing {
             let Some(core) = world.machine(number).core() else { continue };
             let view = core.ring.load();
             let state = view.state();
-            let holders: Vec<_> = (0..state.size().count()).map(|at| state.holder(Partition(at as u16))).collect();
+            let holders: Vec<_> =
+                (0..state.size().count()).map(|at| state.holder(Partition(at as u16))).collect();
             let (of, before) = first.get_or_insert_with(|| (number, holders.clone()));
             if *before != holders {
                 return Err(format!("n{number} and n{of} have different rings"));

@@ -37,7 +37,10 @@ impl Invariant for PanickedIsBack {
                 let held = core.ring.load().state().holder(partition) == Some(core.id);
                 if held && !unwell && self.seen.get(&rest) == Some(&until) && now > until + BACK_WITHIN {
                     let late = now - until;
-                    return Err(format!("{}: {service} {partition} was to be back {late:?} ago", machine.name()));
+                    return Err(format!(
+                        "{}: {service} {partition} was to be back {late:?} ago",
+                        machine.name()
+                    ));
                 }
             }
         }

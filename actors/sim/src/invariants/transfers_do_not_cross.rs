@@ -4,9 +4,9 @@
 
 use super::{Invariant, Promise};
 use crate::world::World;
-use ringwork_core::ids::Partition;
-use ringwork_core::handoff::Kind;
 use ringwork_cluster::context::handoff_monitor::Direction;
+use ringwork_core::handoff::Kind;
+use ringwork_core::ids::Partition;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
