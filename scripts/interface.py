@@ -80,9 +80,13 @@ class Interface:
         self.described: set[str] = set()
         self.documented: set[str] = set()
         self.visible_members: dict[str, set[str]] = {}
-        for name in self.crates.keys() - INNER_CRATES:
-            crate = self.crates[name]
-            self.walk(crate, crate.root, name, is_shown=name in FACADE_CRATES, parents=())
+        self.aliases: set[str] = set()
+        # The first walk finds out which type aliases have a public path. The second one needs that.
+        for _ in range(2):
+            self.facts.clear()
+            for name in self.crates.keys() - INNER_CRATES:
+                crate = self.crates[name]
+                self.walk(crate, crate.root, name, is_shown=name in FACADE_CRATES, parents=())
         for crate in self.crates.values():
             for item in crate.index.values():
                 if "impl" in item["inner"] and item["crate_id"] == 0:
@@ -144,6 +148,8 @@ class Interface:
             definition = name if kind == "use" else self.name(home, item["id"])
             if definition == OF_TESTS:
                 continue
+            if kind == "type_alias":
+                self.aliases.add(definition)
             if is_shown and not hidden:
                 self.documented.add(definition)
             self.facts.add((f"{path}::{name}", f"names the {namespace(item)}", self.aliased(home, item) or definition))
@@ -223,6 +229,21 @@ class Interface:
             for member in (member for member in members if member["visibility"] == "public"):
                 self.describe_member(crate, name, member, context + " " if context else "")
 
+    def expanded(self, crate: Crate, path: Json) -> str | None:
+        """What an internal type alias stands for. rustdoc does the same for a private one."""
+        known = crate.paths.get(path["id"])
+        if not known or known["kind"] != "type_alias" or self.name(crate, path["id"]) in self.aliases:
+            return None
+        if known["path"][0] not in INNER_CRATES or not (found := self.resolve(crate, path["id"])):
+            return None
+
+        home, alias = found[0], found[1]["inner"]["type_alias"]
+        text = self.text(home, alias["type"])
+        arguments = path["args"]["angle_bracketed"]["args"] if path["args"] else []
+        for parameter, argument in zip(alias["generics"]["params"], arguments, strict=False):
+            text = self.text(crate, argument).join(re.split(rf"(?<!\w){parameter['name']}\b", text))
+        return text
+
     def text(self, crate: Crate, value: Json) -> str:
         """A signature or type, without what a caller does not see: names of parameters, values, bodies."""
         if isinstance(value, list):
@@ -230,6 +251,8 @@ class Interface:
         if not isinstance(value, dict):
             return "" if value in (None, False) else str(value)
         if "id" in value and "path" in value:
+            if expanded := self.expanded(crate, value):
+                return expanded
             arguments = self.text(crate, value["args"])
             return self.name(crate, value["id"], value["path"]) + (f"<{arguments}>" if arguments else "")
 

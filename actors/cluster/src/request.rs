@@ -153,6 +153,7 @@ pub use KeyRequest as Keyed;
 
 impl<V: Vnode> Service<V> {
     /// Makes the handle through which a started service is called.
+    #[doc(hidden)]
     pub fn new(core: Arc<ServiceCore<V>>) -> Self {
         Self(core)
     }

@@ -49,13 +49,10 @@ pub mod context {
     }
 
     pub mod groups {
-        pub use ringwork_cluster::compat::groups::{Groups, GroupsBuilder};
+        pub use ringwork_cluster::compat::groups::{Eventually, Groups, GroupsBuilder};
         pub use ringwork_cluster::context::entity_hooks::{
             GroupsStart, count_attempt, fail, may_change_cluster, note_change, was_set_back, without_space,
         };
-
-        #[deprecated(note = "use the crate ringwork-entity")]
-        pub type Eventually<T> = ringwork_cluster::context::entity_hooks::HookFuture<T>;
     }
 
     pub mod handoff_monitor {

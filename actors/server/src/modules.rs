@@ -419,11 +419,13 @@ impl Modules {
     }
 
     /// The definitions of the added commands, for parsing and help.
+    #[doc(hidden)]
     pub fn commands(&self) -> impl Iterator<Item = clap::Command> {
         self.commands.iter().map(|own| own.command.clone())
     }
 
     /// Separates the added commands from the modules, and returns both.
+    #[doc(hidden)]
     pub fn take_commands(self) -> (Self, Vec<OwnCommand>) {
         (Self { commands: Vec::new(), ..self }, self.commands)
     }
@@ -448,6 +450,7 @@ impl Modules {
     }
 
     /// Builds the modules from the node's settings. The error describes an invalid setting.
+    #[doc(hidden)]
     pub fn made(self, settings: &Settings) -> Result<Vec<Module>, String> {
         if let Some(name) = settings.module.keys().find(|name| !self.sections.contains(&name.as_str())) {
             let known = match self.sections.as_slice() {
@@ -460,6 +463,7 @@ impl Modules {
     }
 
     /// How each service is recovered. A module whose settings are missing is left out.
+    #[doc(hidden)]
     pub fn recoveries(self, settings: &Settings) -> Vec<(&'static str, BeginRecovery)> {
         self.modules.into_iter().filter_map(|make| make(settings).ok()?.rest.recovery).collect()
     }

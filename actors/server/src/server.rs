@@ -499,6 +499,7 @@ impl Served {
     }
 
     /// Whether requests need a login.
+    #[doc(hidden)]
     pub fn is_secured(&self) -> bool {
         self.state.security.is_required()
     }

@@ -4,8 +4,7 @@
 #![allow(deprecated, missing_docs)]
 
 use crate::context::entity_hooks::{
-    EntityBuilder, EntityHooks, GroupsStart, Health, HookFuture, Jobs, Lifecycle, Messages, Replicas,
-    SnapshotBackup,
+    EntityBuilder, EntityHooks, GroupsStart, Health, Jobs, Lifecycle, Messages, Replicas, SnapshotBackup,
 };
 use crate::context::modules::Page;
 use crate::context::node_core::NodeCore;
@@ -21,6 +20,9 @@ use std::any::Any;
 use std::sync::Arc;
 
 #[deprecated(note = "use the crate ringwork-entity")]
+pub type Eventually<T> = LocalBoxFuture<'static, Result<T, String>>;
+
+#[deprecated(note = "use the crate ringwork-entity")]
 pub trait Groups: Any + Send + Sync {
     fn start(self: Arc<Self>);
     fn stop(self: Arc<Self>) -> LocalBoxFuture<'static, ()>;
@@ -31,15 +33,15 @@ pub trait Groups: Any + Send + Sync {
     fn are_placed(&self, state: &ClusterState) -> bool;
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String>;
     fn hosts(&self, service: &str) -> bool;
-    fn deliver(self: Arc<Self>, delivery: Delivery) -> HookFuture<()>;
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Eventually<()>;
     fn failing(
         self: Arc<Self>,
         wanted: Box<dyn Fn(&Job) -> bool>,
         most: usize,
-    ) -> HookFuture<Vec<(String, Job)>>;
-    fn replace_job(self: Arc<Self>, service: String, job: Job) -> HookFuture<()>;
-    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> HookFuture<Page>;
-    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> HookFuture<()>;
+    ) -> Eventually<Vec<(String, Job)>>;
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> Eventually<()>;
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> Eventually<Page>;
+    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()>;
     fn findings(&self) -> Vec<(bool, String)>;
     fn add_metrics(&self, metrics: &mut Metrics);
 }
@@ -109,7 +111,7 @@ impl Groups for EntityHooks {
         self.jobs.has_entity(service)
     }
 
-    fn deliver(self: Arc<Self>, delivery: Delivery) -> HookFuture<()> {
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Eventually<()> {
         self.jobs.clone().deliver(delivery)
     }
 
@@ -117,19 +119,19 @@ impl Groups for EntityHooks {
         self: Arc<Self>,
         wanted: Box<dyn Fn(&Job) -> bool>,
         most: usize,
-    ) -> HookFuture<Vec<(String, Job)>> {
+    ) -> Eventually<Vec<(String, Job)>> {
         self.jobs.clone().failing(wanted, most)
     }
 
-    fn replace_job(self: Arc<Self>, service: String, job: Job) -> HookFuture<()> {
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> Eventually<()> {
         self.jobs.clone().replace_job(service, job)
     }
 
-    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> HookFuture<Page> {
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> Eventually<Page> {
         self.backup.clone().read(snapshot, group, from, bytes)
     }
 
-    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> HookFuture<()> {
+    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()> {
         self.backup.clone().restore(backup, items)
     }
 
@@ -187,7 +189,7 @@ impl Jobs for OfGroups {
         self.0.hosts(service)
     }
 
-    fn deliver(self: Arc<Self>, delivery: Delivery) -> HookFuture<()> {
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Eventually<()> {
         self.0.clone().deliver(delivery)
     }
 
@@ -195,11 +197,11 @@ impl Jobs for OfGroups {
         self: Arc<Self>,
         wanted: Box<dyn Fn(&Job) -> bool>,
         most: usize,
-    ) -> HookFuture<Vec<(String, Job)>> {
+    ) -> Eventually<Vec<(String, Job)>> {
         self.0.clone().failing(wanted, most)
     }
 
-    fn replace_job(self: Arc<Self>, service: String, job: Job) -> HookFuture<()> {
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> Eventually<()> {
         self.0.clone().replace_job(service, job)
     }
 }
@@ -209,17 +211,17 @@ impl SnapshotBackup for OfGroups {
         ringwork_store::groups::SERVICE
     }
 
-    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> HookFuture<Page> {
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> Eventually<Page> {
         self.0.clone().read(snapshot, group, from, bytes)
     }
 
-    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> HookFuture<()> {
+    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()> {
         self.0.clone().restore(backup, items)
     }
 }
 
 impl Health for OfGroups {
-    fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> HookFuture<bool> {
+    fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> Eventually<bool> {
         Box::pin(async move { Err(format!("nothing can replace {keyspace}")) })
     }
 

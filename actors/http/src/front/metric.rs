@@ -31,11 +31,13 @@ impl Metric {
     }
 
     /// The name that the module gave to the metric.
+    #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Whether the name has only ASCII letters, digits and underscores, and begins with a letter or an underscore.
+    #[doc(hidden)]
     pub fn has_valid_name(&self) -> bool {
         let first = self.name.bytes().next();
         first.is_some_and(|first| !first.is_ascii_digit())
@@ -43,6 +45,7 @@ impl Metric {
     }
 
     /// Samples the value now and adds it to `metrics`.
+    #[doc(hidden)]
     pub fn add_to(&self, metrics: &mut Metrics) {
         metrics.add(self.name.clone(), &self.help, self.kind).set((self.read)());
     }
