@@ -1,4 +1,5 @@
-//! Solr's interface on a real node. The expected values are those of Solr 9.10; `tests/drills/beside_solr.py` compares more.
+//! Solr's interface on a real node. The expected values are those of Solr 9.10;
+//! `tests/drills/beside_solr.py` compares more.
 
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::{PATIENCE, wait_until, waited_for_within};

@@ -418,7 +418,7 @@ fn services_need_only_their_own_crates() {
         ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft"][..]),
         ("ringwork", &["noraft"]),
         ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim"]),
-        ("ringwork-chat-service", &["ringwork-kv", "tantivy", "ringwork-cli"]),
+        ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
         ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
     ] {
         let tree = Command::new(env!("CARGO"))

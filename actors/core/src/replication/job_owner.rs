@@ -1,5 +1,5 @@
-//! Which of several linked clusters runs the timers, messages and effects of a module. Each cluster stores a [`JobOwner`].
-//! Requests and replies of links carry it, and the greater one wins.
+//! Which of several linked clusters runs the timers, messages and effects of a module. Each cluster stores a
+//! [`JobOwner`]. Requests and replies of links carry it, and the greater one wins.
 //!
 //! A move has two steps. The new cluster names itself the successor, which stops the holder. When the holder has sent
 //! the results of all attempts, it passes the jobs on.

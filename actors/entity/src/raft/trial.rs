@@ -1,5 +1,5 @@
-//! A group of replicas without I/O, for tests and for the fuzzer. It runs their rounds as a worker does, lets a sequence
-//! of bytes choose the faults, and asserts Raft's guarantees after each step.
+//! A group of replicas without I/O, for tests and for the fuzzer. It runs their rounds as a worker does, lets a
+//! sequence of bytes choose the faults, and asserts Raft's guarantees after each step.
 
 // A violation is a panic here.
 #![allow(clippy::unwrap_used)]

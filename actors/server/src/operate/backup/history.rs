@@ -31,7 +31,7 @@ const EXAMPLE: &str = r#"{"module": "kv", "prefixes": [""], "is_rollback": true,
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Run {
-    /// The name of the module, such as `kv`.
+    /// The name of the module.
     pub module: String,
     /// How the keys of its parts begin, in base64.
     pub prefixes: BTreeSet<String>,
