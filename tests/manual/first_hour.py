@@ -47,7 +47,7 @@ TREATMENTS = [
     (r"cargo test --workspace|cargo install --locked --path \.", Treatment.SKIP),
     (r"cargo run -- start|\./three-nodes\.sh", Treatment.SERVE),
     (r"cargo test \w+", Treatment.BUILD),
-    (r"curl \S+|ringwork chat search .*|cargo run -q -- entities show .*", Treatment.READ),
+    (r"curl \S+|ringwork chat search .*|target/debug/accounts entities show .*", Treatment.READ),
     (r"curl .*|ringwork (new|chat|kv|search) .*|cd \w+|\w+=.*", Treatment.ONCE),
     (r"kill -9 \$\(ringwork status --node http://127\.0\.0\.1:.*\)", Treatment.ONCE),
 ]
@@ -199,7 +199,9 @@ class Reader:
         def attempt() -> bool:
             nonlocal printed
             seconds = BUILD_SECONDS if treatment is Treatment.BUILD else ANSWER_SECONDS
-            succeeded, output, errors = self.enter(command.text, seconds)
+            # The projects share one build, so their programs are not in their own `target`.
+            text = command.text.replace("target/debug/", '"$CARGO_TARGET_DIR"/debug/')
+            succeeded, output, errors = self.enter(text, seconds)
             printed = output + errors
             return succeeded and command.matches(output)
 
