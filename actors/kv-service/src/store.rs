@@ -8,7 +8,7 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! actix_rt::System::new().block_on(async {
-//!     let options = ringwork_server::server::trial_options(Placement::Here);
+//!     let options = ringwork_node::server::trial_options(Placement::Here);
 //!     let node = Node::builder(options).service::<Kv>(KvConfig::default()).start().await?;
 //!     let store = KvStore::new(node.service::<Kv>().ok_or("kv is not hosted")?);
 //!
