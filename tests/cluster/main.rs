@@ -7,6 +7,7 @@
 mod actors;
 mod committed_reads;
 mod feeds;
+mod groups;
 mod harness;
 mod joins;
 mod listing;

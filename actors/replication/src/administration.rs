@@ -273,7 +273,7 @@ impl Replication {
         }
         for &facts in modules {
             peer.ask(facts, Operation::Admit, &[]).await?;
-            self.check_all_obey(facts.name, self.duty(facts.name)).await?;
+            self.check_all_obey(facts.name, self.job_owner(facts.name)).await?;
         }
         Ok(all)
     }
@@ -312,10 +312,10 @@ impl Replication {
     async fn check_jobs_can_run(&self, peer: &Peer, facts: ModuleFacts) -> Result<(), String> {
         let module = facts.name;
         let theirs = peer.exchange(facts, Operation::Identify, &[]).await?;
-        let Some(holder) = theirs.duty.map(JobOwner::holder) else { return Ok(()) };
+        let Some(holder) = theirs.owner.map(JobOwner::holder) else { return Ok(()) };
 
         let is_known = [self.cluster(), theirs.cluster].contains(&holder)
-            || self.duty(module).is_some_and(|ours| ours.holder() == holder)
+            || self.job_owner(module).is_some_and(|ours| ours.holder() == holder)
             || self.directory()?.link_to(holder, module).is_some();
         if is_known {
             return Ok(());
@@ -474,8 +474,8 @@ impl Replication {
         let sources = self.sources_without_link_back(&self.node.link_directory());
         let taken = self.change_with_notes(move |directory, notes| {
             sources.into_iter().try_for_each(|source| notes.note_own_writes(source, writes))?;
-            for (module, duty) in &mut directory.duties {
-                let holder = duty.holder();
+            for (module, owner) in &mut directory.duties {
+                let holder = owner.holder();
                 let can_hand_over = holder == cluster || directory.sources.contains(&(holder, module.clone()));
                 if !is_forced && !can_hand_over {
                     return Err(refused(format!(
@@ -483,7 +483,7 @@ impl Replication {
                          --force if it is off"
                     )));
                 }
-                *duty = if is_forced { duty.forced_by(cluster) } else { duty.wanted_by(cluster).max(*duty) };
+                *owner = if is_forced { owner.forced_by(cluster) } else { owner.wanted_by(cluster).max(*owner) };
             }
             Ok(())
         });

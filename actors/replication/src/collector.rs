@@ -118,11 +118,11 @@ impl Replication {
                 tracing::warn!(%error, "cannot store the progress of links");
             }
 
-            let duties = self.node.link_directory().duties.clone();
-            waits.retain(|(module, duty), _| duties.get(module) == Some(duty));
-            for (module, duty) in duties {
-                let wait = waits.entry((module.clone(), duty)).or_default();
-                if let Err(error) = self.hand_over(module, duty, wait).await {
+            let owners = self.node.link_directory().duties.clone();
+            waits.retain(|(module, owner), _| owners.get(module) == Some(owner));
+            for (module, owner) in owners {
+                let wait = waits.entry((module.clone(), owner)).or_default();
+                if let Err(error) = self.hand_over(module, owner, wait).await {
                     tracing::warn!(%error, "cannot hand jobs over to another cluster yet");
                 }
             }
@@ -164,20 +164,20 @@ impl Replication {
     }
 
     /// Takes the next step if another cluster has asked for jobs. `wait` is set once no member runs any.
-    async fn hand_over(&self, module: String, duty: JobOwner, wait: &mut Option<u64>) -> Outcome<()> {
-        let Some(successor) = duty.successor().filter(|_| duty.holder() == self.cluster()) else {
+    async fn hand_over(&self, module: String, owner: JobOwner, wait: &mut Option<u64>) -> Outcome<()> {
+        let Some(successor) = owner.successor().filter(|_| owner.holder() == self.cluster()) else {
             return Ok(());
         };
         let linked = self.node.link_directory().link_to(successor, &module).map(|(_, linked)| linked);
         let Some(linked) = linked else {
             // The results of jobs cannot get there, so the move would never end.
-            return self.pass_duty(module, duty, duty.holder()).await;
+            return self.pass_jobs(module, owner, owner.holder()).await;
         };
 
         let id = match *wait {
             Some(id) => id,
             None => {
-                self.check_all_obey(&module, Some(duty)).await.map_err(refused)?;
+                self.check_all_obey(&module, Some(owner)).await.map_err(refused)?;
                 *wait.insert(self.random_id()?)
             }
         };
@@ -186,14 +186,14 @@ impl Replication {
         if awaited.partitions_left > 0 {
             return Ok(());
         }
-        self.pass_duty(module, duty, successor).await
+        self.pass_jobs(module, owner, successor).await
     }
 
-    async fn pass_duty(&self, module: String, duty: JobOwner, holder: ClusterId) -> Outcome<()> {
+    async fn pass_jobs(&self, module: String, owner: JobOwner, holder: ClusterId) -> Outcome<()> {
         let passed = self.change(move |directory| {
             // An operator may have cancelled the move.
-            if directory.duties.get(&module) == Some(&duty) {
-                directory.join_duty(&module, duty.passed_to(holder));
+            if directory.duties.get(&module) == Some(&owner) {
+                directory.join_duty(&module, owner.passed_to(holder));
             }
             Ok(())
         });

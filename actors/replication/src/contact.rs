@@ -91,7 +91,7 @@ struct Shared {
 /// If any of this changes, the next contact is made at once.
 #[derive(PartialEq)]
 struct News {
-    duty: Option<JobOwner>,
+    owner: Option<JobOwner>,
     wanted: Ticket,
     is_complete: bool,
     definitions: Option<Vec<String>>,
@@ -209,7 +209,7 @@ impl Sender {
         let (through_ms, definitions, limits) =
             self.progress(|feed| (feed.through_ms, feed.definitions.clone(), feed.limits.clone()));
         News {
-            duty: replication.duty(module),
+            owner: replication.job_owner(module),
             wanted: self.node().modules.links.of(module, |links| links.repair_wanted),
             is_complete: through_ms > self.linked.since_ms,
             definitions,

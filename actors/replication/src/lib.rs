@@ -224,21 +224,21 @@ impl Replication {
         expires_ms.is_some_and(|expires_ms| expires_ms <= self.node.clock.wall_ms())
     }
 
-    fn duty(&self, module: &str) -> Option<JobOwner> {
+    fn job_owner(&self, module: &str) -> Option<JobOwner> {
         self.node.link_directory().duties.get(module).copied()
     }
 
     /// Stores the job owner that another cluster knows, if it is later.
-    async fn adopt(&self, module: &'static str, duty: Option<JobOwner>) -> Result<(), String> {
-        let later = || duty.filter(|_| duty > self.duty(module));
+    async fn adopt(&self, module: &'static str, owner: Option<JobOwner>) -> Result<(), String> {
+        let later = || owner.filter(|_| owner > self.job_owner(module));
         if later().is_none() {
             return Ok(());
         }
 
         let _alone = self.adopting.lock().await;
-        let Some(duty) = later() else { return Ok(()) };
+        let Some(owner) = later() else { return Ok(()) };
         let joined = self.change(move |directory| {
-            directory.join_duty(module, duty);
+            directory.join_duty(module, owner);
             Ok(())
         });
         joined.await.map_err(|refusal| refusal.detail)

@@ -49,7 +49,7 @@ pub(super) enum Question {
     /// Fails unless the node knows this job owner, and runs no job that belongs to another cluster.
     Obeys {
         module: String,
-        duty: Option<JobOwner>,
+        owner: Option<JobOwner>,
     },
     Replicas(ReplicaRequest),
     /// The items of a page that this replica has and the sender lacks.
@@ -104,8 +104,8 @@ impl Replication {
             Question::HasLiveItems { module, prefix } => {
                 codec::encode(&self.has_items(&module, Some(prefix)).await?)
             }
-            Question::Obeys { module, duty } => {
-                return self.check_obeys(&module, duty).map(|()| Blob::default());
+            Question::Obeys { module, owner } => {
+                return self.check_obeys(&module, owner).map(|()| Blob::default());
             }
             Question::Replicas(request) => codec::encode(&self.serve_replicas(request, false).await?.0),
             Question::ReplicasWithReceipt(request) => {
@@ -143,16 +143,16 @@ impl Replication {
         self.node.spawner.on_pool_in_turn(search).await.map_err(|full| full.to_string())?
     }
 
-    fn check_obeys(&self, module: &str, duty: Option<JobOwner>) -> Result<(), String> {
+    fn check_obeys(&self, module: &str, owner: Option<JobOwner>) -> Result<(), String> {
         let module = self.service(module)?.facts().name;
         let name = &self.node.name;
-        if self.duty(module) < duty {
+        if self.job_owner(module) < owner {
             return Err(format!(
                 "node {name} does not know yet which cluster runs the jobs of {module}; try again"
             ));
         }
 
-        let must_rest = duty.is_some_and(|duty| !duty.is_with(self.cluster()));
+        let must_rest = owner.is_some_and(|owner| !owner.is_with(self.cluster()));
         if must_rest && self.node.modules.links.of(module, |links| links.has_attempts()) {
             return Err(format!("node {name} still runs jobs of {module}; try again"));
         }
@@ -212,10 +212,10 @@ impl Replication {
     }
 
     /// Fails if another cluster may run the jobs of a module, and a member of this one might, too.
-    pub(super) async fn check_all_obey(&self, module: &str, duty: Option<JobOwner>) -> Result<(), String> {
-        if duty.is_none_or(|duty| duty.is_with(self.cluster())) {
+    pub(super) async fn check_all_obey(&self, module: &str, owner: Option<JobOwner>) -> Result<(), String> {
+        if owner.is_none_or(|owner| owner.is_with(self.cluster())) {
             return Ok(());
         }
-        self.ask_all::<()>(&Question::Obeys { module: module.to_owned(), duty }).await.map(drop)
+        self.ask_all::<()>(&Question::Obeys { module: module.to_owned(), owner }).await.map(drop)
     }
 }

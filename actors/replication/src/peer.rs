@@ -213,7 +213,7 @@ impl Peer {
                 .chain((self.has_checks.get() && !is_greeting).then_some(LINK_CHECKS))
                 .map(Into::into)
                 .collect(),
-            duty: replication.duty(facts.name),
+            owner: replication.job_owner(facts.name),
         };
         let body = protocol::encode(&head, rows)?;
 
@@ -231,7 +231,7 @@ impl Peer {
             if self.link.target == Some(reply.cluster)
                 && matches!(operation, Operation::Admit | Operation::Merge | Operation::Check)
             {
-                replication.adopt(facts.name, reply.duty).await?;
+                replication.adopt(facts.name, reply.owner).await?;
                 node.modules.links.of(facts.name, |links| links.jobs_wait_until = Some(Moment::ZERO));
             }
             clock?;

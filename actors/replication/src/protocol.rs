@@ -128,7 +128,8 @@ pub(super) struct Head {
     pub(super) deletions_kept_ms: Option<u64>,
     /// What all members of the target need.
     pub(super) features: BTreeSet<String>,
-    pub(super) duty: Option<JobOwner>,
+    #[serde(rename = "duty")]
+    pub(super) owner: Option<JobOwner>,
 }
 
 impl Head {
@@ -146,7 +147,8 @@ pub(super) struct ReplyWithReceipts(pub(super) Reply, pub(super) Vec<Receipt>);
 pub(super) struct Reply {
     pub(super) cluster: ClusterId,
     pub(super) now_ms: u64,
-    pub(super) duty: Option<JobOwner>,
+    #[serde(rename = "duty")]
+    pub(super) owner: Option<JobOwner>,
     pub(super) result: Result<Blob, RequestError>,
 }
 
@@ -218,7 +220,7 @@ mod tests {
             item_version: 1,
             deletions_kept_ms: None,
             features: BTreeSet::new(),
-            duty: None,
+            owner: None,
         };
         encode(&head, &[0; 8].repeat(rows)).unwrap()
     }

@@ -55,8 +55,8 @@ impl Replication {
             let mut receipts = Vec::new();
             let result = self.serve(&head, rows, &mut receipts).await.map(Into::into);
 
-            let duty = self.duty(&head.module);
-            let reply = Reply { cluster: self.cluster(), now_ms: self.node.clock.wall_ms(), duty, result };
+            let owner = self.job_owner(&head.module);
+            let reply = Reply { cluster: self.cluster(), now_ms: self.node.clock.wall_ms(), owner, result };
             let reply =
                 if head.has_checks() { stored(&ReplyWithReceipts(reply, receipts)) } else { stored(&reply) };
             reply.map(Bytes::from).map_err(|error| error.to_string())
@@ -105,7 +105,7 @@ impl Replication {
                 facts.name
             ));
         }
-        self.adopt(facts.name, head.duty).await?;
+        self.adopt(facts.name, head.owner).await?;
         self.has_link_back(head, facts)?;
         self.heard.note(Pair(head.source, facts.name), self.node.clock.wall_ms(), None);
         Ok(())
@@ -226,12 +226,14 @@ impl Replication {
     async fn admit(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
         // Only the source of the first link gets the jobs.
         catch_up(&self.node).await;
-        let duty =
-            head.duty.or(self.duty(facts.name)).or(facts.has_jobs.then(|| JobOwner::first(head.source)));
+        let owner = head
+            .owner
+            .or(self.job_owner(facts.name))
+            .or(facts.has_jobs.then(|| JobOwner::first(head.source)));
 
         // No job may arrive while a member would still run it.
-        self.adopt(facts.name, duty).await?;
-        self.check_all_obey(facts.name, self.duty(facts.name)).await?;
+        self.adopt(facts.name, owner).await?;
+        self.check_all_obey(facts.name, self.job_owner(facts.name)).await?;
 
         self.accept(head, facts).await?;
         let partitions = head.ring_size.count();

@@ -166,11 +166,11 @@ impl Replication {
         for (source, module) in &directory.sources {
             sources.entry(source.to_string()).or_default().push(module.clone());
         }
-        let jobs = directory.duties.iter().map(|(module, duty)| {
+        let jobs = directory.duties.iter().map(|(module, owner)| {
             let status = JobsStatus {
-                cluster: duty.holder().to_string(),
-                moving_to: duty.successor().map(|successor| successor.to_string()),
-                run_here: duty.is_with(self.cluster()),
+                cluster: owner.holder().to_string(),
+                moving_to: owner.successor().map(|successor| successor.to_string()),
+                run_here: owner.is_with(self.cluster()),
             };
             (module.clone(), status)
         });

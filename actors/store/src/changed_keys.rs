@@ -81,3 +81,24 @@ impl StoredMarks {
         clean.map(|(key, _)| self.rows.write(&key, false)).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_core::module::store::memory::MemoryStore;
+    use ringwork_core::module::store::{KeyspaceId, Store};
+
+    #[test]
+    fn a_mark_with_a_value_is_an_error() {
+        let store = MemoryStore::new();
+        let own = store.open(&KeyspaceId::Node).unwrap();
+        let rows = MarkRows::new(&own, "marks/".to_owned());
+
+        store.commit(&mut vec![rows.write(b"ann", true)]).unwrap();
+        assert_eq!(rows.keys(&own).unwrap(), [b"ann"]);
+
+        let later = Write { value: Some(Bytes::from_static(b"new")), ..rows.write(b"bob", true) };
+        store.commit(&mut vec![later]).unwrap();
+        assert!(rows.keys(&own).is_err());
+    }
+}

@@ -166,7 +166,7 @@ async fn disturb(sites: &Sites, site: usize, ms: u64) {
     world.around.network.mend_all();
 }
 
-/// Both clusters start jobs while the duty moves there and back.
+/// Both clusters start jobs while their owner moves there and back.
 async fn jobs_run_once(sites: &Sites) -> Checked {
     let load = Load::new(sites);
     sites.link_both().await?;

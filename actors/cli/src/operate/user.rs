@@ -182,11 +182,12 @@ pub async fn run(
             let password = if password_stdin { Some(password_from(input)?) } else { None };
             let account = json!({ "roles": role, "create": true });
             client.ask(Method::PUT, &path(&name, ""), &[], Some(&account)).await?;
-            if token {
-                client.post(&path(&name, "/tokens"), Some(&token_body("default", expires_in))).await?
+            let login = if token {
+                client.post(&path(&name, "/tokens"), Some(&token_body("default", expires_in))).await
             } else {
-                client.post(&path(&name, "/password"), password.as_ref()).await?
-            }
+                client.post(&path(&name, "/password"), password.as_ref()).await
+            };
+            login.map_err(|error| without_login(error, &name))?
         }
         UserCommand::List { .. } => {
             let answer = client.get("/admin/users").await?;
@@ -236,6 +237,16 @@ pub async fn run(
     write_list(&json!({ "accounts": [answer] }), output)?;
     let mut warnings = answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     warnings.try_for_each(|warning| write_line(output, &format!("warning: {}", printable(warning))))
+}
+
+/// The account is there by now, so the same command would be refused.
+fn without_login(mut error: CliError, name: &str) -> CliError {
+    if let CliError::Refused { message, .. } | CliError::Failed(message) = &mut error {
+        let name = printable(name);
+        *message =
+            format!("{message}. The user {name} was added; set a login with 'user password' or 'user token'");
+    }
+    error
 }
 
 async fn changed(
@@ -290,11 +301,43 @@ mod tests {
     use super::*;
     use clap::Parser;
     use ringwork_server::settings::{Engine, Settings};
+    use std::net::SocketAddr;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
         user: UserArguments,
+    }
+
+    async fn user_at(node: SocketAddr, words: &str) -> Result<String, CliError> {
+        let line = format!("user {words} --node http://{node}");
+        let (arguments, mut output) = (Line::try_parse_from(line.split(' ')).unwrap().user, Vec::new());
+        run(arguments, &mut std::io::empty(), &mut output).await.map(|()| String::from_utf8(output).unwrap())
+    }
+
+    /// A node that answers one request, and then ends.
+    async fn answer_once(listener: tokio::net::TcpListener) {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        drop(listener);
+
+        let mut request = Vec::new();
+        while !request.ends_with(b"}") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+        let head =
+            "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close\r\ncontent-length: 2";
+        stream.write_all(format!("{head}\r\n\r\n{{}}").as_bytes()).await.unwrap();
+    }
+
+    #[actix_rt::test]
+    async fn a_failed_login_says_that_the_user_exists() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let node = listener.local_addr().unwrap();
+        actix_rt::spawn(answer_once(listener));
+
+        let error = user_at(node, "add ann").await.unwrap_err().to_string();
+        assert!(error.contains("The user ann was added"), "{error}");
     }
 
     #[actix_rt::test]
@@ -304,13 +347,7 @@ mod tests {
         settings.http.address.set_port(0);
         settings.cluster.address.set_port(0);
         let served = ringwork_server::server::serve(&settings, Default::default()).await.unwrap();
-        let user = async |words: &str| {
-            let line = format!("user {words} --node http://{}", served.address());
-            let (arguments, mut output) = (Line::try_parse_from(line.split(' ')).unwrap().user, Vec::new());
-            run(arguments, &mut std::io::empty(), &mut output)
-                .await
-                .map(|()| String::from_utf8(output).unwrap())
-        };
+        let user = async |words: &str| user_at(served.address(), words).await;
 
         user("add ann --role admin --token").await.unwrap();
         let error = user("roles anm reader").await.unwrap_err().to_string();

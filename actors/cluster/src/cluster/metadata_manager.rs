@@ -153,7 +153,7 @@ impl MetadataManager {
     }
 
     /// Changes that follow from the cluster state. Called whenever the state or the metadata has changed.
-    fn duties(&mut self) {
+    fn react_to_state(&mut self) {
         self.follow();
         let members: Vec<NodeId> = self.state.members().map(|(node, _)| node).collect();
         let state = self.state.clone();
@@ -210,7 +210,7 @@ impl MetadataManager {
             return;
         }
 
-        self.duties();
+        self.react_to_state();
         let stamp = self.metadata.stamp();
         if stamp == self.kept && self.metadata.cluster() == self.shared.metadata().cluster() {
             self.publish();

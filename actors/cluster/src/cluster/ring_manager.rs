@@ -212,7 +212,7 @@ impl RingManager {
         if self.keeping {
             return;
         }
-        self.duties();
+        self.react_to_state();
         let stamp = self.state.stamp();
         if stamp == self.kept {
             self.publish();
@@ -294,7 +294,7 @@ impl RingManager {
     }
 
     /// Changes of this node that follow from the state. Called whenever the state has changed.
-    fn duties(&mut self) {
+    fn react_to_state(&mut self) {
         let me = self.node.id;
         if self.state.return_from_down(me) {
             tracing::info!("this node was marked down and is back");

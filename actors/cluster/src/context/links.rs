@@ -143,10 +143,10 @@ impl NodeCore {
         });
 
         let directory = self.link_directory();
-        let is_ours = directory.duties.get(module).is_none_or(|duty| {
+        let is_ours = directory.duties.get(module).is_none_or(|owner| {
             let is_informed =
                 self.metadata.is_confirmed() && (now >= wait_until || !directory.replicates(module));
-            duty.is_with(self.ring.load().state().cluster()) && is_informed
+            owner.is_with(self.ring.load().state().cluster()) && is_informed
         });
         (is_ours && directory.unreadable.is_none() || planted(Mutant::RunJobsEverywhere)).then_some(attempt)
     }
