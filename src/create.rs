@@ -4,9 +4,11 @@
 use crate::settings::toml_value;
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_node::command::client::{CliError, write_line};
+use serde_json::Value;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const MODULE: &str = include_str!("../examples/notes.rs");
 /// The name of the example's module.
@@ -129,7 +131,45 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         use std::os::unix::fs::PermissionsExt;
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).map_err(failed)?;
     }
+
+    if let Some(note) = fit_into_workspace(directory).map_err(failed)? {
+        write_line(output, &note)?;
+    }
     write_line(output, &format!("Created {name}. Next:\n  cd {name}\n  cargo test\n  ./three-nodes.sh"))
+}
+
+/// Cargo refuses a project that lies in a workspace without being its member, and ignores the profiles of one that is.
+/// Returns what the user should know.
+fn fit_into_workspace(directory: &Path) -> std::io::Result<Option<String>> {
+    let directory = directory.canonicalize()?;
+    let is_workspace = |parent: &&Path| {
+        let manifest = fs::read_to_string(parent.join("Cargo.toml")).unwrap_or_default();
+        manifest.lines().any(|line| line.trim_start().starts_with("[workspace"))
+    };
+    let Some(workspace) = directory.ancestors().skip(1).find(is_workspace) else { return Ok(None) };
+    let workspace = workspace.display();
+
+    // Members can be patterns, so cargo is asked.
+    let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
+    let answer = Command::new("cargo").args(arguments).current_dir(&directory).output().map(|it| it.stdout);
+    let metadata: Value = serde_json::from_slice(&answer.unwrap_or_default()).unwrap_or_default();
+    Ok(match metadata["workspace_root"].as_str() {
+        Some(root) if Path::new(root) == directory => None,
+        Some(_) => Some(format!(
+            "The project is a member of the workspace in {workspace}. Cargo ignores its Cargo.lock and its profiles: \
+             move the profiles to the workspace's Cargo.toml."
+        )),
+        None => {
+            fs::File::options()
+                .append(true)
+                .open(directory.join("Cargo.toml"))?
+                .write_all(b"\n[workspace]\n")?;
+            Some(format!(
+                "The project is no member of the workspace in {workspace}, so its Cargo.toml ends with a \
+                 [workspace] of its own."
+            ))
+        }
+    })
 }
 
 fn script_text(is_entity: bool) -> String {
@@ -242,6 +282,24 @@ mod tests {
             refusal.ends_with("src is not a checkout of ringwork: name one with --ringwork DIR"),
             "{refusal}"
         );
+    }
+
+    #[test]
+    fn a_project_fits_into_a_workspace() {
+        let root = tempfile::tempdir().unwrap();
+        let note_for = |path: &str| {
+            let directory = root.path().join(path);
+            fs::create_dir_all(directory.join("src")).unwrap();
+            fs::write(directory.join("src/main.rs"), "").unwrap();
+            fs::write(directory.join("Cargo.toml"), manifest_with("shop", "")).unwrap();
+            fit_into_workspace(&directory).unwrap().unwrap_or_default()
+        };
+        assert_eq!(note_for("alone"), "");
+
+        fs::write(root.path().join("Cargo.toml"), "[workspace]\nmembers = [\"crates/*\"]\n").unwrap();
+        assert!(note_for("crates/shop").contains("is a member"));
+        assert!(note_for("shop").contains("is no member"));
+        assert_eq!(fit_into_workspace(&root.path().join("shop")).unwrap(), None, "cargo takes it now");
     }
 
     #[test]

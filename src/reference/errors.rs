@@ -46,7 +46,7 @@ pub(super) const REQUESTS: &[Row] = &[
     ("426", &["https-needed"], "the cluster takes encrypted connections only", ""),
     ("429", &["too-many-logins"], "too many [logins](users.md) have failed within a minute", ""),
     ("500", &["failed"], "an internal operation failed, such as getting random bytes", ""),
-    ("403", &["foreign-origin"], "a web page of another site tried to change the cluster", ""),
+    ("403", &["foreign-origin"], "a web page of another site tried to make a change", ""),
     ("400", &["impossible-quorum"], "numbers that no preference list can fulfil, such as `r=4` of 3", ""),
     (
         "400",

@@ -61,7 +61,7 @@ fn a_failed_call_changes_nothing() {
         (json!("panic"), 500, "has panicked: as asked"),
         (json!({ "pad": 1 << 20 }), 400, "bytes of state"),
         (json!({ "publish": 1000 }), 400, "up to 1000"),
-        (json!({ "transfer": ["", 1] }), 400, "a key"),
+        (json!({ "transfer": ["", 1] }), 400, "1 to 1024"),
         (json!({ "transfer": ["k".repeat(1025), 1] }), 400, "up to 1024"),
     ] {
         let answer =

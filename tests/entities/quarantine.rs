@@ -204,6 +204,7 @@ fn an_answer_ends_a_node_once() {
     wait_until("the effect is refused", || {
         listed(&node, "outbox", "jobs").iter().any(|job| job["attempts"].as_u64() > Some(2))
     });
+    assert!(run(&node, "doctor").unwrap_or_else(|problems| problems).contains("failing, such as"));
 }
 
 #[test]

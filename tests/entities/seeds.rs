@@ -199,6 +199,20 @@ async fn check(client: Client<Probe>) {
 }
 
 #[test]
+fn a_repeated_run_shows_its_calls() {
+    let rest = async |client: Client<Probe>| client.sleep(Duration::from_secs(1)).await;
+    let check = async |client: Client<Probe>| {
+        let _ = client.at("ann").count().await;
+        panic!("the check fails");
+    };
+    let report = run_seed(host, 0, true, rest, check);
+
+    assert_eq!(report.violations, ["the check fails"]);
+    let has = |text: &str| report.text.iter().any(|line| line.contains(text));
+    assert!(has("probes/ann count") && has("call 1 returns") && !has("key0"), "{:?}", report.text.last());
+}
+
+#[test]
 fn seeds_pass_and_repeat() {
     let chosen = std::env::var("ENTITY_SEEDS").unwrap_or_else(|_| format!("{SEEDS:?}"));
     let (first, end) = chosen.split_once("..").expect("ENTITY_SEEDS is a range");

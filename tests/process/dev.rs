@@ -3,7 +3,7 @@
 
 use ringwork_test_support::client::ask;
 use ringwork_test_support::node::program;
-use ringwork_test_support::wait::wait_until;
+use ringwork_test_support::wait::{wait_until, waited_for};
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -169,6 +169,36 @@ fn three_nodes_form_a_cluster_and_keep_their_data_across_restarts() {
             assert!(log.trim_end().ends_with("stopped"), "{log}");
         }
     }
+}
+
+#[test]
+fn an_interrupt_that_ends_a_starting_node_stops_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut dev = command_for(2, directory.path(), free_base_port(2)).spawn().unwrap();
+
+    let list = format!("/proc/{0}/task/{0}/children", dev.id());
+    let first = || std::fs::read_to_string(&list).unwrap().split(' ').next()?.parse().ok();
+    wait_until("a node is started", || first().is_some());
+    signal(first().unwrap(), "KILL");
+    wait_until("its end is noticed", || {
+        std::fs::read_to_string(&list).unwrap().split_whitespace().count() < 2
+    });
+    signal(dev.id(), "INT");
+
+    let has_ended = waited_for(|| dev.try_wait().unwrap().is_some()).is_ok();
+    let _ = dev.kill();
+    dev.wait().unwrap();
+    assert!(has_ended);
+}
+
+#[test]
+fn a_new_secured_cluster_asks_for_a_login() {
+    let (directory, base_port) = (tempfile::tempdir().unwrap(), free_base_port(2));
+    let dev =
+        Dev::run(command_for(2, directory.path(), base_port).arg("--tls"), base_port, "two nodes serve:\n");
+
+    let answer = ask(dev.node, "GET", "/chat/users/ann/messages", &[], "").unwrap();
+    assert_eq!(answer.status, 401, "{}", answer.body);
 }
 
 #[test]

@@ -281,6 +281,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "call::entity",
             "call::state",
             "call::inner_calls",
+            "call::trace",
             "call::client",
             "call::context",
             "call::method",

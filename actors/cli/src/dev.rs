@@ -231,6 +231,8 @@ pub(crate) async fn run_sites(
     if is_closed {
         install_certificates(&nodes, &arguments.data_dir)?;
         arguments.set.push("security.required=true".to_owned());
+    } else if arguments.data_dir.join(CERTIFICATES).exists() {
+        let _ = writeln!(errors, "warning: this cluster has run with --tls, which is not given now");
     }
 
     let program = std::env::current_exe()
@@ -241,7 +243,7 @@ pub(crate) async fn run_sites(
 
     let formed = tokio::select! {
         formed = form(&nodes, output, errors) => Some(formed),
-        ended = children.next_end() => Some(after_end(ended, &mut signals).await),
+        ended = children.next_end() => failure_of(ended, &mut signals).await.map(Err),
         () = signals.next() => None,
     };
     let outcome = match formed {
@@ -270,9 +272,10 @@ pub(crate) async fn run_sites(
     outcome
 }
 
-async fn after_end(ended: Ended, signals: &mut Signals) -> Result<(), CliError> {
+/// `None` if a signal has ended the node. All nodes must then stop, because the signal is not seen again.
+async fn failure_of(ended: Ended, signals: &mut Signals) -> Option<CliError> {
     let by_signal = tokio::time::timeout(SIGNAL_GRACE, signals.next()).await.is_ok();
-    if by_signal { Ok(()) } else { Err(CliError::Failed(ended.to_string())) }
+    (!by_signal).then(|| CliError::Failed(ended.to_string()))
 }
 
 /// Until interrupted, reports each node that exits and how to restart it. The other nodes keep running.
@@ -289,8 +292,7 @@ async fn watch(
             () = signals.next() => return Ok(()),
         };
         let name = ended.name.clone();
-        let exit = after_end(ended, signals).await;
-        let Err(error) = exit else { return Ok(()) };
+        let Some(error) = failure_of(ended, signals).await else { return Ok(()) };
         if children.none_runs() {
             return Err(error);
         }

@@ -4,6 +4,7 @@
 use crate::call::client::{Entities, Key};
 use crate::call::entity::Entity;
 use crate::call::protocol::Read;
+use crate::call::trace;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::operate::{backup, status};
@@ -12,6 +13,7 @@ use crate::service::routes::Registered;
 use crate::store::rows::{self, Address};
 use futures_util::FutureExt;
 use ringwork_cluster::context::entity_hooks::Replicas;
+use ringwork_cluster::outbox::failing::{self, FailingJob};
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::internal::Draw;
 use ringwork_core::knobs;
@@ -38,6 +40,8 @@ const OTHER_FAULTS: [&str; 3] = ["unheard-life", "metadata", "handoff-paused"];
 const DAMAGE_FAULTS: [&str; 4] =
     ["bad-block", "bad-journal", "bad-journal-while-away", "bad-journal-while-away"];
 const DAMAGE_FOR: Duration = Duration::from_secs(100);
+/// Half of the time that a cluster has to heal.
+const SMALL_LIMITS_AFTER_FAULTS: Duration = Duration::from_secs(30);
 const STEP_WITHIN: Duration = Duration::from_secs(120);
 const CLOCK_JUMP_MS_MAX: i64 = 3_600_000;
 const POLL: Duration = Duration::from_millis(500);
@@ -168,6 +172,15 @@ impl<E: Entity> Cluster<E> {
         node: u8,
         what: impl AsyncFnOnce(Client<E>) -> T + 'static,
     ) -> Later<Option<T>> {
+        Box::pin(self.try_at(node, what).map(Option::flatten))
+    }
+
+    /// The same. The inner `None` is for a panic, which has been reported.
+    fn try_at<T: 'static>(
+        &self,
+        node: u8,
+        what: impl AsyncFnOnce(Client<E>) -> T + 'static,
+    ) -> Later<Option<Option<T>>> {
         let run = self.0.clone();
         let task = spawn_local(async move {
             let world = run.world.clone();
@@ -175,7 +188,9 @@ impl<E: Entity> Cluster<E> {
             let client = Client { entities: Entities::of_core(&*machine.core()?)?, run };
             let ended =
                 machine.inside(AssertUnwindSafe(async move { what(client).await }).catch_unwind()).await?;
-            ended.map_err(|panic| world.breaks(crate::call::method::panic_text(&*panic).to_owned())).ok()
+            Some(
+                ended.map_err(|panic| world.breaks(crate::call::method::panic_text(&*panic).to_owned())).ok(),
+            )
         });
         Box::pin(async move { task.await.ok()? })
     }
@@ -198,8 +213,32 @@ impl<E: Entity> Cluster<E> {
                 return;
             }
         }
-        self.world()
-            .breaks(format!("the entities do not come to rest within {QUIET_WITHIN:?}: {obstacle:?}"));
+
+        let why = format!("{obstacle:?}{}", self.obstacles().await);
+        self.world().breaks(format!("the entities do not come to rest within {QUIET_WITHIN:?}: {why}"));
+    }
+
+    /// Lines about failing jobs and about groups that are not in order. The former are usually the program's mistake.
+    async fn obstacles(&self) -> String {
+        let Some(node) = self.any_node() else { return String::new() };
+        let found = self.at(node, async |client| {
+            let node = &client.entities.caller.node;
+            let failing = failing::order(node, failing::Order::List).await;
+            let (count, more) = (failing.jobs.len(), if failing.more { " or more" } else { "" });
+            let mut lines = Vec::new();
+            if let Some(FailingJob { service, key, what, error, .. }) = failing.jobs.first() {
+                let example = format!("{what} from {service} {key:?}: {error}");
+                lines.push(format!("{count}{more} jobs of your entities keep failing, such as {example}"));
+            }
+
+            let groups = status::groups(&Consensus::of(node)?.local).await;
+            let unsound = groups.iter().filter(|group| group.state != "ok");
+            lines.extend(
+                unsound.map(|it| format!("group {} is {}, with a lag of {}", it.group, it.state, it.lag)),
+            );
+            Some(String::from_iter(lines.iter().flat_map(|line| ["\n    ", line])))
+        });
+        found.await.flatten().unwrap_or_default()
     }
 }
 
@@ -236,7 +275,8 @@ struct Simulated<E> {
     step: Option<Step<E>>,
     end: Box<dyn Fn(Cluster<E>) -> Later<()>>,
     /// Set between the start of the clients and the check. It holds the world, which holds this value.
-    run: Cell<Option<Rc<Run>>>,
+    run: RefCell<Option<Rc<Run>>>,
+    is_readable: bool,
 }
 
 /// The simulator's view of [`Simulated`].
@@ -298,7 +338,8 @@ impl<E: Registered> Clients for Simulated<E> {
             draw: RefCell::new(world.draw()),
             notes: RefCell::default(),
         });
-        self.run.set(Some(run.clone()));
+        self.run.replace(Some(run.clone()));
+        trace::set(self.is_readable.then(|| world.around.trace.clone()));
 
         let client = |step: &Step<E>| {
             spawn_local(repeat(Cluster(run.clone(), Default::default()), step.clone(), stopped.clone()))
@@ -310,11 +351,24 @@ impl<E: Registered> Clients for Simulated<E> {
         let end = self.run.take().map(|run| (self.end)(Cluster(run, Default::default())));
         end.unwrap_or_else(|| Box::pin(async {}))
     }
+
+    fn obstacles(&self, _: &Rc<World>) -> Later<String> {
+        let cluster = self.run.borrow().clone().map(|run| Cluster::<E>(run, Default::default()));
+        Box::pin(async move {
+            let Some(cluster) = cluster else { return String::new() };
+            cluster.obstacles().await
+        })
+    }
 }
 
 async fn repeat<E: Entity>(cluster: Cluster<E>, step: Step<E>, stopped: Rc<Cell<bool>>) {
     let world = cluster.world();
     while !stopped.get() {
+        // With a tiny log, the copy of a large group would be outdated each time that it ends.
+        if world.now() > world.plan().faults_for + SMALL_LIMITS_AFTER_FAULTS {
+            knobs::shrink(None);
+        }
+
         let pause_us = cluster.0.draw.borrow_mut().below(world.plan().pause_max.as_micros() as u64);
         sleep(Duration::from_micros(1 + pause_us)).await;
         let Some(node) = cluster.any_node() else { continue };
@@ -329,10 +383,11 @@ async fn repeat<E: Entity>(cluster: Cluster<E>, step: Step<E>, stopped: Rc<Cell<
     }
 }
 
-fn run<E: Registered>(plan: Plan, simulated: Simulated<E>, is_readable: bool) -> Report {
-    let simulated = Rc::new(simulated);
+fn run<E: Registered>(plan: Plan, simulated: Simulated<E>) -> Report {
+    let (is_readable, simulated) = (simulated.is_readable, Rc::new(simulated));
     let report = ringwork_sim::world::run(plan, Rc::new(Hosting(simulated.clone())), is_readable);
     simulated.run.take();
+    trace::set(None);
     report
 }
 
@@ -387,7 +442,7 @@ pub fn run_seed<E: Registered>(
         Box::pin(async move {
             advance_clocks(cluster.world());
             cluster.quiet().await;
-            let checked = cluster.at(cluster.any_node().unwrap_or(1), check).await;
+            let checked = cluster.try_at(cluster.any_node().unwrap_or(1), check).await;
             if checked.is_none() {
                 cluster.world().breaks("the check has not come to its end".to_owned());
             }
@@ -398,7 +453,7 @@ pub fn run_seed<E: Registered>(
     // Small limits make copies and trimming frequent. Some nodes have several worker threads.
     knobs::shrink(seed.is_multiple_of(2).then_some(seed));
     ringwork_sim::workers::set(if seed % 5 == 4 { 2 } else { 1 }, seed);
-    let report = run(plan, Simulated { host, step: Some(step), end, run: Cell::default() }, is_readable);
+    let report = run(plan, Simulated { host, step: Some(step), end, run: RefCell::default(), is_readable });
     ringwork_sim::workers::set(1, seed);
     knobs::shrink(None);
     report
@@ -432,5 +487,5 @@ pub fn run_script<E: Registered>(
             }
         })
     });
-    run(plan, Simulated { host, step: None, end, run: Cell::default() }, false).violations
+    run(plan, Simulated { host, step: None, end, run: RefCell::default(), is_readable: false }).violations
 }

@@ -21,8 +21,8 @@ const DRAINED_BYTES_MAX: usize = 64 * 1024;
 const DRAIN_WITHIN: Duration = Duration::from_millis(500);
 
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
-    content-length: 88\r\n\r\n\
-    this port is for other ringwork nodes; HTTP is served at the node's HTTP address (8098)\n";
+    content-length: 81\r\n\r\n\
+    this port is for other ringwork nodes; HTTP is served at the node's http.address\n";
 
 /// Writes all bytes, and does not leave any in a buffer.
 pub(super) async fn write_all(socket: &mut Socket, bytes: &[u8]) -> io::Result<()> {

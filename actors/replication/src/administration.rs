@@ -182,11 +182,12 @@ impl Replication {
                 .filter(|_| kind == LinkKind::Cluster)
                 .map_or(Ok(()), Err)?;
         }
+
         if chosen.is_empty() {
-            Err("this node has no module that can be sent".to_owned())
-        } else {
-            Ok(chosen)
+            let why = if self.node.entity_hooks().is_some() { "; entities are not linked" } else { "" };
+            return Err(format!("this node has no module that can be sent{why}"));
         }
+        Ok(chosen)
     }
 
     /// A link reads only one replica, so it relies on their comparison.

@@ -111,6 +111,11 @@ pub trait Clients {
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>>;
     /// Runs the final check after all faults have ended.
     fn check(&self, world: &Rc<World>) -> Later<()>;
+    /// What may keep the cluster from healing, as lines that are added to the violation.
+    #[doc(hidden)]
+    fn obstacles(&self, _: &Rc<World>) -> Later<String> {
+        Box::pin(async { String::new() })
+    }
 }
 
 /// A service-specific request.

@@ -40,6 +40,14 @@ impl Trace {
         }
     }
 
+    /// Adds a line to a readable trace. It is not in the checksum, so only a readable run has to make it.
+    #[doc(hidden)]
+    pub fn remark(&self, what: &str) {
+        let mut inner = self.0.lock().unwrap();
+        let line = format!("{} {what}", inner.time());
+        inner.text.iter_mut().for_each(|text| text.push(line.clone()));
+    }
+
     /// Records a packet that a node sent.
     pub fn packet(&self, from: u8, to: u8, connection: u64, bytes: &[u8]) {
         let mut inner = self.0.lock().unwrap();

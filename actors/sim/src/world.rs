@@ -418,7 +418,10 @@ impl World {
             }
         });
         if whole.await.is_err() {
-            let why = self.not_whole().unwrap_or_default();
+            let mut why = self.not_whole().unwrap_or_default();
+            if let Some(clients) = self.around.service.clients() {
+                why += &clients.obstacles(self).await;
+            }
             violations.push(format!("healing: not whole within {WITHIN:?} of the last fault: {why}"));
         }
 
@@ -643,10 +646,12 @@ impl World {
         };
 
         let places = self.places(node, operation.key());
-        self.note(&format!("#{number} at n{node} within {within:?}: {operation:?}; it would ask {places}"));
+        // Some faults read the common keys. In a run without them, these reads say nothing.
+        let note = |what: String| (self.plan().keys > 0).then(|| self.note(&what));
+        note(format!("#{number} at n{node} within {within:?}: {operation:?}; it would ask {places}"));
         let key = operation.key().to_owned();
         let outcome = self.machine(node).ask(operation, within).await;
-        self.note(&format!("#{number} ends: {outcome:?}"));
+        note(format!("#{number} ends: {outcome:?}"));
 
         // Use the views of all nodes: a holder can confirm for a partition before it learns that it holds it.
         let views: Vec<Vec<(u16, String)>> =

@@ -3,7 +3,10 @@
 
 use super::cluster::understood;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
-use ringwork_server::command::client::{CliError, NodeArguments, json_line, printable, write_line};
+use ringwork_cluster::outbox::failing::FailingJobs;
+use ringwork_server::command::client::{
+    CliError, NodeArguments, NodeClient, json_line, printable, write_line,
+};
 use ringwork_server::command::table::{bytes, counted};
 use ringwork_server::operate::disk::DiskState;
 use ringwork_server::operate::overview::{Overview, Report};
@@ -250,6 +253,31 @@ impl Findings {
         }
     }
 
+    fn check_jobs(&mut self, failing: &Result<FailingJobs, CliError>) {
+        let failing = match failing {
+            Ok(failing) => failing,
+            Err(error) => {
+                let found = format!("failing timers, messages and effects cannot be listed: {error}");
+                return self.add("methods", false, found, "try 'ringwork outbox list'");
+            }
+        };
+
+        // One attempt fails whenever a leader changes.
+        let mut stuck = failing.jobs.iter().filter(|job| job.attempts > 1);
+        let Some(first) = stuck.next() else { return };
+
+        let jobs =
+            counted(1 + stuck.count(), "timer, message or effect keeps", "timers, messages or effects keep");
+        let more = if failing.more { "at least " } else { "" };
+        let found = format!("{more}{jobs} failing, such as {}: {}", first.what, first.error);
+        self.add(
+            "methods",
+            false,
+            found,
+            "'ringwork outbox list' shows them; correct the cause, or drop them",
+        );
+    }
+
     fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
         let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
         if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
@@ -265,11 +293,12 @@ impl Findings {
     }
 }
 
-fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
+fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs, CliError>) -> Vec<Finding> {
     let mut findings = Findings::default();
     findings.check_members(overview);
     findings.check_placement(overview, ring);
     findings.check_methods(overview);
+    findings.check_jobs(failing);
     for (name, report) in &overview.reports {
         findings.check_backlogs(name, report);
         findings.check_limits(name, report);
@@ -277,7 +306,7 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
         findings.check_disk(name, &report.disk_state);
         findings.check_security(name, report, overview.now_ms);
         for (is_problem, found) in report.entities.iter().flatten() {
-            let advice = "the command 'entities status' has the details";
+            let advice = "your program's 'entities status' shows the groups, and its 'entities show' a key";
             findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
         }
     }
@@ -285,6 +314,19 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
         findings.add("replication", is_problem, found, "'ringwork replication status' has the details");
     }
     findings.0
+}
+
+/// The node asks every member and leader for them, and would wait for one that is in trouble. That is a finding itself.
+async fn failing_jobs(client: &NodeClient, overview: &Overview) -> Result<FailingJobs, CliError> {
+    let is_sound =
+        |report: &Report| report.ready && report.entities.iter().flatten().all(|(is_problem, _)| !is_problem);
+    let mut members = overview.cluster.members.iter();
+    if !overview.blocking.is_empty()
+        || !members.all(|member| overview.reports.get(&member.name).is_some_and(is_sound))
+    {
+        return Ok(FailingJobs::default());
+    }
+    understood(&client.get("/admin/outbox").await?, client.url())
 }
 
 /// Runs `ringwork doctor`.
@@ -297,7 +339,8 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
     {
         *links = understood(&status, client.url())?;
     }
-    let findings = examine(&overview, &understood(&client.get("/admin/ring").await?, client.url())?);
+    let ring = understood(&client.get("/admin/ring").await?, client.url())?;
+    let findings = examine(&overview, &ring, &failing_jobs(&client, &overview).await);
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));

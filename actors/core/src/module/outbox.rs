@@ -59,6 +59,12 @@ pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
 pub struct Outgoing(Result<Action, String>);
 
 impl Outgoing {
+    /// A message that cannot be sent. It makes its sender fail for this reason.
+    #[doc(hidden)]
+    pub fn refused(why: String) -> Self {
+        Self(Err(why))
+    }
+
     /// `name` is `None` if the module does not list the message.
     #[doc(hidden)]
     pub fn new<M: Serialize + DeserializeOwned + 'static>(

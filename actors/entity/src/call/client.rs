@@ -229,7 +229,16 @@ impl<R: Value> Request<R> {
     pub(crate) async fn reply(self) -> Result<Result<R, String>, EntityError> {
         let call = self.call?;
         let is_read = matches!(call.identity, Identity::Read);
-        let (encoded, place) = send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
+
+        #[cfg(feature = "simulation")]
+        let traced = crate::call::trace::TracedCall::begin(&self.caller, &call);
+        let sent = send(self.caller, self.origin.clone(), call, self.once, self.within).await;
+        #[cfg(feature = "simulation")]
+        if let Some(traced) = traced {
+            traced.end(sent.as_ref().map(|(encoded, _)| &encoded[..]));
+        }
+
+        let (encoded, place) = sent?;
         let reply = decode(&encoded).map_err(|error| {
             tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
             format!("the reply cannot be read; has its type changed? {error}")

@@ -1,5 +1,7 @@
 //! The traits that `#[entity]` implements.
 
+use crate::store::rows::KEY_BYTES_MAX;
+use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::WireError;
 use serde::Serialize;
@@ -104,6 +106,12 @@ impl Target for Recipient {
     fn take<M: Message>(self, message: M) -> Outgoing {
         // A panic only fails the call.
         crate::call::encoding::check_nesting(&message).unwrap_or_else(|error| panic!("{error}"));
+
+        // A message would refuse it too, but name the limit of other modules.
+        let bytes = self.0.len();
+        if !(1..=ROUTING_KEY_BYTES_MAX).contains(&bytes) {
+            return Outgoing::refused(format!("a key of {bytes} bytes: 1 to {KEY_BYTES_MAX} are allowed"));
+        }
         Outgoing::new(M::Entity::NAME, self.0.as_bytes(), Some(M::NAME), &message)
     }
 }

@@ -128,13 +128,15 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
     let mut table = Table::new(&headings.map(|heading| (heading, Align::Left)));
     let count = status.groups.len();
     let healthy = status.groups.iter().filter(|group| group.state == "ok").count();
+    let has_lost = status.groups.iter().any(|group| group.state == "lost");
     for group in status.groups {
         let leader = group.leader.unwrap_or_else(|| "-".to_owned());
         let [voters, missing] = [group.voters, group.missing].map(|names| names.join(" "));
         table.row([group.group.to_string(), group.state, leader, voters, missing, group.lag.to_string()]);
     }
     table.write(output)?;
-    write_line(output, &format!("{healthy} of {count} groups are ok"))
+    let advice = if has_lost { "; 'entities recover' restarts the lost ones" } else { "" };
+    write_line(output, &format!("{healthy} of {count} groups are ok{advice}"))
 }
 
 async fn keys(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), CliError> {

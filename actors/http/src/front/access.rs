@@ -176,7 +176,9 @@ pub(super) async fn authenticate(
 
     security.follow(&state.core.metadata);
     let has_others = || state.core.ring.load().state().members().count() > 1;
-    if access.certificate.is_none() && security.may_lack_accounts() && has_others() {
+    // The accounts may still be on their way. A request without a login needs none of them.
+    let needs_accounts = access.authorization.is_some() && access.certificate.is_none();
+    if needs_accounts && security.may_lack_accounts() && has_others() {
         return Err(Problem::starting());
     }
     let checked = match security.check(access) {

@@ -78,8 +78,8 @@ impl Problem {
     #[doc(hidden)]
     pub fn foreign_origin(origin: &str) -> Self {
         let detail = format!(
-            "the request comes from a web page of {:?}, and only this node's own pages may change the \
-             cluster; nothing was changed. A proxy must pass on the header Host",
+            "the request comes from a web page of {:?}, and only this node's own pages may make \
+             changes; nothing was changed. A proxy must pass on the header Host",
             quoted(origin)
         );
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Forbidden", detail)

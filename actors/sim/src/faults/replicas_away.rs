@@ -42,7 +42,8 @@ impl Fault for ReplicasAway {
             let stay: Vec<u8> = world.healthy().into_iter().filter(|number| !away.contains(number)).collect();
             let Some(asked) = draw.pick(&stay).copied() else { return false };
 
-            world.note(&format!("{away:?}, who have {key}, are cut off, each alone, and transfers rest"));
+            let cut_off = format!("{away:?}, who have {key}, are cut off, each alone, and transfers rest");
+            world.note(if away.is_empty() { "transfers rest" } else { &cut_off });
             world.count("replica sets away");
             let network = &world.around.network;
             let pairs = || {
@@ -59,7 +60,9 @@ impl Fault for ReplicasAway {
             }
             world.while_faults(between(draw, 5000, 12_000)).await;
 
-            world.note(&format!("{away:?} are back"));
+            if !away.is_empty() {
+                world.note(&format!("{away:?} are back"));
+            }
             for (one, other) in pairs() {
                 network.mend(one, other);
                 network.mend(other, one);

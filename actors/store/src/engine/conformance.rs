@@ -278,6 +278,22 @@ fn a_flush_that_never_ends_fails_the_store() {
 }
 
 #[test]
+fn a_deleted_directory_fails_the_store() {
+    for is_replaced in [false, true] {
+        let (store, directory) = disk();
+        let open = store.open(&id(0)).unwrap();
+        store.check_progress(0).unwrap();
+
+        std::fs::remove_dir_all(directory.path().join("store")).unwrap();
+        if is_replaced {
+            std::fs::create_dir(directory.path().join("store")).unwrap();
+        }
+        assert!(store.check_progress(0).unwrap_err().to_string().contains("was deleted"));
+        assert!(store.commit(&mut vec![put(&open, b"a", b"1")]).is_err());
+    }
+}
+
+#[test]
 fn opening_twice_gives_the_same_keyspace() {
     on_both(|store| {
         let (first, second) =

@@ -345,6 +345,7 @@ impl Store for DiskStore {
 
     fn check_progress(&self, _: u64) -> Result<(), StoreError> {
         self.upkeep.measure_disk();
+        self.upkeep.check_directory()?;
         self.writer.check_progress()
     }
 }

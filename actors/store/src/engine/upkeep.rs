@@ -11,6 +11,7 @@ use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{Space, StoreError, Tree, Usage};
 use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -48,6 +49,8 @@ pub(super) struct Upkeep {
 struct Shared {
     writer: Arc<Writer>,
     directory: PathBuf,
+    /// While it is open, no other directory gets its number.
+    opened: File,
     usage: Mutex<Usage>,
     free_bytes_min: AtomicU64,
     is_full: AtomicBool,
@@ -62,9 +65,17 @@ fn is_due(removals: u64, rows: u64, bytes: u64, is_daily: bool) -> bool {
 impl Upkeep {
     pub(super) fn start(writer: Arc<Writer>, directory: &Path) -> std::io::Result<Self> {
         let (usage, free_bytes_min, is_full) = Default::default();
+        let opened = File::open(directory)?;
         let (directory, rounds_between_flushes) = (directory.to_owned(), ROUNDS_IN_AN_HOUR.into());
-        let shared =
-            Arc::new(Shared { writer, directory, usage, free_bytes_min, is_full, rounds_between_flushes });
+        let shared = Arc::new(Shared {
+            writer,
+            directory,
+            opened,
+            usage,
+            free_bytes_min,
+            is_full,
+            rounds_between_flushes,
+        });
         shared.measure_store();
         shared.measure_disk();
 
@@ -85,6 +96,21 @@ impl Upkeep {
     /// To be called every second.
     pub(super) fn measure_disk(&self) {
         self.shared.measure_disk();
+    }
+
+    /// Fails the store if its directory is gone. Writes to its open files would go on, and all be lost.
+    pub(super) fn check_directory(&self) -> Result<(), StoreError> {
+        let Shared { writer, directory, opened, .. } = &*self.shared;
+        let is_gone = match (directory.metadata(), opened.metadata()) {
+            (Ok(found), Ok(opened)) => (found.dev(), found.ino()) != (opened.dev(), opened.ino()),
+            (Err(error), _) => error.kind() == std::io::ErrorKind::NotFound,
+            (Ok(_), Err(_)) => false,
+        };
+        if !is_gone {
+            return Ok(());
+        }
+        writer
+            .attempt("writing", || Err(std::io::Error::other("the directory was deleted, moved or replaced")))
     }
 
     /// Flushes all buffers, so that the next start does not read their rows into memory again.
