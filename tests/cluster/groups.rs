@@ -4,7 +4,7 @@
 
 use crate::harness::{Machine, simulate};
 use crate::max_register::MaxRegister;
-use crate::stop;
+use crate::{eventually, stop};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::membership::ClusterState;
@@ -103,6 +103,7 @@ fn a_program_can_implement_groups() {
         let groups: Arc<dyn Any> = node.core().groups().unwrap();
         assert!(groups.is::<Recorder>(), "the program gets its own implementation back");
 
+        eventually("the groups are started", async || !recorder.0.lock().unwrap().is_empty()).await;
         stop(node).await;
         assert_eq!(*recorder.0.lock().unwrap(), ["start", "stop"]);
     });
