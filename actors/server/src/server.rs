@@ -10,7 +10,7 @@ use crate::settings::scrub::ScrubSettings;
 use crate::settings::streams::StreamSettings;
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
-use actix_web::{App, web};
+use actix_web::web;
 use futures_util::future::LocalBoxFuture;
 use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriority};
 use ringwork_cluster::context::repair_monitor::RepairSettings;
@@ -19,11 +19,8 @@ use ringwork_core::cluster::metadata::Family;
 use ringwork_core::module::store::Store;
 use ringwork_core::ring::{RingSize, RingSizeError};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
-use ringwork_http::front::listener::{self, Bounds, Listeners};
-use ringwork_http::front::problem;
-use ringwork_http::front::{
-    AnswerBudget, AppState, InFlightLimit, ModuleStates, access, admit, not_found, spare,
-};
+use ringwork_http::front::listener::{self, Bounds, Configure, Listeners};
+use ringwork_http::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, access, spare};
 use ringwork_http::security::proxies::Proxies;
 use ringwork_http::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
 use ringwork_net::Transport;
@@ -252,7 +249,7 @@ async fn start_serving(
     operate::overview::answer_members(&state);
     operate::history::record(&state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
-    let (spawner, shared) = (node.core().spawner.clone(), state.clone());
+    let spawner = node.core().spawner.clone();
 
     // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
     let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
@@ -267,30 +264,24 @@ async fn start_serving(
         Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect() };
 
     let of_spare = owns_process.then(|| listeners.try_clone()).transpose().map_err(ServeError::Server)?;
-    let application = move |is_shard: bool| {
-        let (spawner, shared, all_routes) = (spawner.clone(), shared.clone(), all_routes.clone());
-        move || {
+    let configure = move |is_shard: bool| -> Configure {
+        let (spawner, all_routes) = (spawner.clone(), all_routes.clone());
+        Arc::new(move |app| {
             // This closure runs once per address on each thread, but the node must adopt a thread only once.
             if is_shard && !ADOPTED.replace(true) {
                 spawner.adopt_current_thread();
             }
-            App::new()
-                .app_data(shared.clone())
-                .configure(problem::of_extractors)
-                .wrap(actix_web::middleware::from_fn(admit))
-                .configure(|app| all_routes.iter().for_each(|routes| routes(app)))
-                .default_service(web::to(not_found))
-        }
+            all_routes.iter().for_each(|routes| routes(app));
+        })
     };
 
-    let server =
-        listener::serve(listeners, &state, &bounds, application(true)).map_err(ServeError::Server)?;
+    let server = listener::serve(listeners, &state, &bounds, configure(true)).map_err(ServeError::Server)?;
     let handle = server.handle();
     actix_rt::spawn(server);
 
     if let Some(listeners) = of_spare {
         let (state, bounds) = (state.clone(), Bounds { workers: 1, ..bounds });
-        let start_spare = move || listener::serve(listeners, &state, &bounds, application(false));
+        let start_spare = move || listener::serve(listeners, &state, &bounds, configure(false));
         actix_rt::spawn(spare::take_over_when_stuck(
             node.core().watch_workers(),
             handle.clone(),

@@ -10,7 +10,7 @@ use crate::context::refusal::AdministrationRefusal;
 use crate::context::run_time_settings::RunTimeSettings;
 use arc_swap::ArcSwap;
 use exchange::Awaited;
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use lease::Lease;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_core::mutant::{Mutant, planted};
@@ -153,6 +153,18 @@ pub async fn change(
     node: &NodeCore,
     change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,
 ) -> Result<Arc<Metadata>, AdministrationRefusal> {
+    boxed_change(node, Box::new(change)).await
+}
+
+/// Boxed, or the exchange with the members would be compiled again for each caller.
+fn boxed_change(
+    node: &NodeCore,
+    change: Change,
+) -> BoxFuture<'_, Result<Arc<Metadata>, AdministrationRefusal>> {
+    Box::pin(change_under_lease(node, change))
+}
+
+async fn change_under_lease(node: &NodeCore, change: Change) -> Result<Arc<Metadata>, AdministrationRefusal> {
     let lease = Lease::take(node).await?;
     catch_up(node).await;
 

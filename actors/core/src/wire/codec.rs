@@ -5,18 +5,17 @@
 use super::WireError;
 use crate::limits::{DECODED_BYTES_MAX, MESSAGE_BYTES_MAX};
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::de::{BorrowDecode, BorrowDecoder};
 use bincode::enc::write::Writer;
-use bincode::error::EncodeError;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::serde::BorrowCompat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-type Config<const BYTES: usize> = Configuration<LittleEndian, Varint, Limit<BYTES>>;
-
-const CONFIG: Config<MESSAGE_BYTES_MAX> = bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();
-/// The limit for short input. A length in the input is allocated before the missing bytes are noticed.
-const SMALL: Config<DECODED_BYTES_MAX> = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
-/// Longer input may use the full limit. bincode counts numbers with their full width of up to 16 bytes, however short
-/// their encoding is.
+const CONFIG: Configuration<LittleEndian, Varint, Limit<MESSAGE_BYTES_MAX>> =
+    bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();
+/// Input up to this length may claim only [`DECODED_BYTES_MAX`], because a length in it is allocated before the missing
+/// bytes are noticed. bincode counts numbers with their full width of up to 16 bytes, however short their encoding is.
 const SMALL_BYTES_MAX: usize = DECODED_BYTES_MAX / 16;
 
 /// Encodes a value.
@@ -29,8 +28,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, WireError> {
 /// Appends the encoded value. On an error `out` may have got a part.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), WireError> {
     let before = out.len();
-    bincode::serde::encode_into_writer(value, Appender(out), CONFIG)
-        .map_err(|e| WireError::Body(e.to_string()))?;
+    bincode::serde::encode_into_writer(value, Appender(out), CONFIG).map_err(unwritable)?;
     let written = out.len() - before;
     if written > MESSAGE_BYTES_MAX {
         return Err(WireError::TooLarge { limit: MESSAGE_BYTES_MAX, found: written });
@@ -56,8 +54,7 @@ pub fn encode_in_pieces<T: Serialize + ?Sized>(
     take: &mut dyn FnMut(&[u8]),
 ) -> Result<(), WireError> {
     let mut pieces = Pieces { take, gathered: [0; PIECE_BYTES], filled: 0, written: 0 };
-    bincode::serde::encode_into_writer(value, &mut pieces, CONFIG)
-        .map_err(|e| WireError::Body(e.to_string()))?;
+    bincode::serde::encode_into_writer(value, &mut pieces, CONFIG).map_err(unwritable)?;
     pieces.hand_over();
     match pieces.written {
         found if found > MESSAGE_BYTES_MAX => Err(WireError::TooLarge { limit: MESSAGE_BYTES_MAX, found }),
@@ -113,13 +110,35 @@ pub fn decode_front<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Wir
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(WireError::TooLarge { limit: MESSAGE_BYTES_MAX, found: bytes.len() });
     }
+
     // Decodes by borrowing, so that types which accept borrowed bytes need no copy.
-    let decoded = if bytes.len() <= SMALL_BYTES_MAX {
-        bincode::serde::borrow_decode_from_slice(bytes, SMALL)
-    } else {
-        bincode::serde::borrow_decode_from_slice(bytes, CONFIG)
-    };
-    decoded.map_err(|e| WireError::Body(e.to_string()))
+    let bytes_max = if bytes.len() <= SMALL_BYTES_MAX { DECODED_BYTES_MAX } else { MESSAGE_BYTES_MAX };
+    match bincode::borrow_decode_from_slice_with_context(bytes, CONFIG, bytes_max) {
+        Ok((WithinLimit(value), read)) => Ok((value, read)),
+        Err(error) => Err(unreadable(error)),
+    }
+}
+
+/// A value that may claim as many bytes as the decoder's context says. bincode's own limit is a part of the decoder's
+/// type, so with two of them the decoding of every type would be compiled twice.
+struct WithinLimit<T>(T);
+
+impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for WithinLimit<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let withheld_bytes = MESSAGE_BYTES_MAX - *decoder.context();
+        decoder.claim_bytes_read(withheld_bytes)?;
+        BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| Self(value))
+    }
+}
+
+#[cold]
+fn unreadable(error: DecodeError) -> WireError {
+    WireError::Body(error.to_string())
+}
+
+#[cold]
+fn unwritable(error: EncodeError) -> WireError {
+    WireError::Body(error.to_string())
 }
 
 #[cfg(test)]

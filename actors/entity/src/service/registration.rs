@@ -27,7 +27,7 @@ impl HostEntities for NodeBuilder {
     fn entity<E: Registered>(self) -> Self {
         let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
         let kind = Kind { name, present_name, version, methods: E::METHODS, set: Method::set::<E>() };
-        self.with_entities(|registry: &mut Registry| registry.entities.push(kind))
+        with_kind(self, kind)
     }
 
     fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
@@ -35,23 +35,31 @@ impl HostEntities for NodeBuilder {
     }
 }
 
+fn with_kind(builder: NodeBuilder, kind: Kind) -> NodeBuilder {
+    builder.with_entities(|registry: &mut Registry| registry.entities.push(kind))
+}
+
 impl HostEntities for Modules {
     fn entity<E: Registered>(self) -> Self {
         let module = Module::hosting(NodeBuilder::entity::<E>).routes(routes::configure::<E>);
-        let modules = self.built_in(|_| module.permissions(routes::permission::<E>));
-        if modules.has_command("entities") {
-            return modules;
-        }
-        modules.routes(admin::routes).named_command(
-            "entities",
-            "Shows entities and their groups, and repairs keys",
-            commands::run,
-        )
+        with_operations(self.built_in(|_| module.permissions(routes::permission::<E>)))
     }
 
     fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
         self.add(Module::hosting(|builder| builder.shared(make)))
     }
+}
+
+/// Adds the routes and the command for operators, once. It is not generic, or each build of a program would compile them.
+fn with_operations(modules: Modules) -> Modules {
+    if modules.has_command("entities") {
+        return modules;
+    }
+    modules.routes(admin::routes).named_command(
+        "entities",
+        "Shows entities and their groups, and repairs keys",
+        commands::run,
+    )
 }
 
 /// More steps for [`Modules`] with entities.

@@ -20,7 +20,7 @@ use ringwork_server::modules::{LoggedIn, Needed, Route};
 use schemars::SchemaGenerator;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::{Ready, ready};
 use std::time::Duration;
 
@@ -109,17 +109,25 @@ fn path(entity: &str, last: &str) -> String {
 }
 
 /// The routes of former names stay, for the clients that still use them.
-pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
-    for entity in BTreeSet::from([E::PRESENT_NAME, E::NAME]) {
-        for route in E::ROUTES {
-            for path in BTreeSet::from([route.name, route.former_name].map(|name| path(entity, name))) {
-                config.service(if route.writes {
-                    only_post(&path, (route.handler)(web::post()))
-                } else {
-                    only_get(&path, (route.handler)(web::get()))
-                });
-            }
+fn names(present: &'static str, former: &'static str) -> impl Iterator<Item = &'static str> {
+    std::iter::once(present).chain((former != present).then_some(former))
+}
+
+fn add_methods(config: &mut web::ServiceConfig, entity: &str, routes: &[MethodRoute]) {
+    for route in routes {
+        for path in names(route.name, route.former_name).map(|name| path(entity, name)) {
+            config.service(if route.writes {
+                only_post(&path, (route.handler)(web::post()))
+            } else {
+                only_get(&path, (route.handler)(web::get()))
+            });
         }
+    }
+}
+
+pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
+    for entity in names(E::PRESENT_NAME, E::NAME) {
+        add_methods(config, entity, E::ROUTES);
         if E::HAS_EVENTS_ROUTE {
             let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
                 crate::service::push::follow(key_in(&request, &entities)?, state, request, payload).await
@@ -171,24 +179,31 @@ fn query(
     Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
 }
 
+fn example_body(names: &[&str]) -> String {
+    format!("{{{}}}", Vec::from_iter(names.iter().map(|name| format!("\"{name}\": …"))).join(", "))
+}
+
 fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<M, Problem> {
-    let example =
-        || format!("{{{}}}", Vec::from_iter(names.iter().map(|name| format!("\"{name}\": …"))).join(", "));
     if body.is_empty()
-        && let Ok(message) = serde_json::from_str("{}")
+        && let Ok(message) = serde_json::from_slice(b"{}")
     {
         return Ok(message);
     }
-    let message = input::json(request, body, "").or_else(|_| input::json(request, body, &example()))?;
+    let message =
+        input::json(request, body, "").or_else(|_| input::json(request, body, &example_body(names)))?;
+    refuse_unknown_arguments(request, body, names)?;
+    Ok(message)
+}
 
-    // Between nodes an unknown argument is one of a later version. Here it is a mistake.
+/// Between nodes an unknown argument is one of a later version. Here it is a mistake.
+fn refuse_unknown_arguments(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<(), Problem> {
     let given: BTreeMap<String, IgnoredAny> = input::json(request, body, "")?;
     match given.keys().find(|name| !names.contains(&name.as_str())) {
         Some(name) => Err(Problem::bad_request(
             "bad-body",
-            format!("there is no argument {:?}; send {}", quoted(name), example()),
+            format!("there is no argument {:?}; send {}", quoted(name), example_body(names)),
         )),
-        None => Ok(message),
+        None => Ok(()),
     }
 }
 

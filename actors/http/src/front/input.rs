@@ -304,27 +304,38 @@ pub fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<String> {
 
 /// A JSON body, which is an object.
 pub fn json<T: DeserializeOwned>(request: &HttpRequest, bytes: &[u8], example: &str) -> Result<T, Problem> {
+    let text = json_object(request, bytes, example)?;
+    serde_json::from_slice(text).map_err(|error| unexpected_json(request, bytes, example, &error))
+}
+
+/// The text of a body, if it can be a JSON object.
+fn json_object<'a>(request: &HttpRequest, bytes: &'a [u8], example: &str) -> Result<&'a [u8], Problem> {
     let announced = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let essence = announced.split(';').next().unwrap_or_default().trim();
     // A form on another site can send other content types without a CORS preflight.
     if !essence.eq_ignore_ascii_case("application/json") {
         return Err(Problem::media_type());
     }
-    let text = without_bom(bytes);
-    let wrong = |why: String| {
-        let why = foreign_encoding(request, bytes).unwrap_or(why);
-        Problem::bad_request("bad-body", format!("{why}; send {example}"))
-    };
     if bytes.is_empty() {
         return Err(Problem::bad_request("bad-body", format!("the body is empty; send {example}")));
     }
+
     // serde would also take a list of the fields' values.
+    let text = without_bom(bytes);
     if text.trim_ascii_start().first() != Some(&b'{') {
-        return Err(wrong("the body is not a JSON object".to_owned()));
+        return Err(bad_json(request, bytes, example, "the body is not a JSON object".to_owned()));
     }
-    serde_json::from_slice(text).map_err(|error| {
-        wrong(format!("the body is not what is expected here ({})", quoted(&error.to_string())))
-    })
+    Ok(text)
+}
+
+fn unexpected_json(request: &HttpRequest, bytes: &[u8], example: &str, error: &serde_json::Error) -> Problem {
+    let why = format!("the body is not what is expected here ({})", quoted(&error.to_string()));
+    bad_json(request, bytes, example, why)
+}
+
+fn bad_json(request: &HttpRequest, bytes: &[u8], example: &str, why: String) -> Problem {
+    let why = foreign_encoding(request, bytes).unwrap_or(why);
+    Problem::bad_request("bad-body", format!("{why}; send {example}"))
 }
 
 /// Returns a header's value. Duplicates are an error.

@@ -1,16 +1,17 @@
-//! The listening sockets and the HTTP server. This module accepts connections; the given application handles their
+//! The listening sockets and the HTTP server. This module accepts connections; the given routes handle their
 //! requests.
 
-use super::AppState;
 use super::connection::pipeline::{self, Pipelines};
 use super::connection::{Connection, Exchange, Next};
 use super::session::{Serve, Session};
+use super::{AppState, admit, not_found, problem};
 use actix_http::{HttpService, KeepAlive, Request, Response, ServiceConfig};
 use actix_server::Server;
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, fn_factory, fn_service};
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
-use actix_web::{Error, web};
+use actix_web::middleware::from_fn;
+use actix_web::{App, Error, web};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use std::fmt::Debug;
@@ -18,6 +19,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
@@ -165,31 +167,31 @@ pub async fn serve_stream<I, S, B>(
     http(Connection::plain(stream, Rc::new(Pipelines { state, config })), None).await;
 }
 
-/// Serves an application. Each worker thread builds one instance per address.
-pub fn serve<F, I, S, B>(
+/// Adds the routes. It runs on each worker thread, once for each address.
+pub type Configure = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+
+/// Serves routes behind the admission. This is not generic, so that the path of a request is compiled here, and not in
+/// a crate that is optimized for size.
+pub fn serve(
     listeners: Listeners,
     state: &web::Data<AppState>,
     bounds: &Bounds,
-    application: F,
-) -> io::Result<Server>
-where
-    F: Fn() -> I + Send + Clone + 'static,
-    I: IntoServiceFactory<S, Request>,
-    S: ServiceFactory<Request, Config = AppConfig> + 'static,
-    S::Error: Into<Error> + 'static,
-    S::InitError: Debug,
-    S::Response: Into<Response<B>> + 'static,
-    <S::Service as Service<Request>>::Future: 'static,
-    S::Service: 'static,
-    B: MessageBody + 'static,
-{
+    configure: Configure,
+) -> io::Result<Server> {
     let Bounds { workers, connections_max, head_timeout, keep_alive } = *bounds;
     let certificates = state.security.certificates().cloned();
 
     let connections = |address: SocketAddr, is_for_operators: bool| {
-        let (application, certificates, state) = (application.clone(), certificates.clone(), state.clone());
+        let (configure, certificates, state) = (configure.clone(), certificates.clone(), state.clone());
         let of_worker = move || {
-            let http = http_service(application().into_factory(), address, head_timeout, keep_alive.into());
+            let application = App::new()
+                .app_data(state.clone())
+                .configure(problem::of_extractors)
+                .wrap(from_fn(admit))
+                .configure(&*configure)
+                .default_service(web::to(not_found));
+
+            let http = http_service(application.into_factory(), address, head_timeout, keep_alive.into());
             let config =
                 ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
             let (certificates, pipelines) =

@@ -104,6 +104,10 @@ impl Operation<'_> {
     /// Sets the type of the body.
     pub fn takes<T: JsonSchema>(self) -> Self {
         let schema = self.requests.subschema_for::<T>();
+        self.takes_json(schema.into())
+    }
+
+    fn takes_json(self, schema: Value) -> Self {
         self.operation["requestBody"] =
             json!({ "required": true, "content": { JSON: { "schema": schema } } });
         self
@@ -127,8 +131,12 @@ impl Operation<'_> {
     /// Adds an answer in JSON.
     pub fn answers<T: JsonSchema>(self, status: u16) -> Self {
         let schema = self.answers.subschema_for::<T>();
+        self.answers_json(status, schema.into())
+    }
+
+    fn answers_json(self, status: u16, schema: Value) -> Self {
         let this = self.answers_with(status, Some(JSON));
-        this.operation["responses"][status.to_string()]["content"][JSON]["schema"] = schema.into();
+        this.operation["responses"][status.to_string()]["content"][JSON]["schema"] = schema;
         this
     }
 

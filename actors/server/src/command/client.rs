@@ -7,6 +7,7 @@ use awc::error::{ConnectError, PayloadError, SendRequestError};
 use awc::http::{Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use ringwork_net::certificates;
 use rustls::ClientConfig;
@@ -391,6 +392,27 @@ impl NodeClient {
 
     /// Like `request`, but with a raw body.
     pub async fn request_with(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Option<Bytes>,
+    ) -> Result<Answer, CliError> {
+        self.boxed_exchange(method, path, headers, body).await
+    }
+
+    /// Boxed, or each crate with commands would compile the HTTP client again.
+    fn boxed_exchange<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        headers: &'a [(&str, &str)],
+        body: Option<Bytes>,
+    ) -> LocalBoxFuture<'a, Result<Answer, CliError>> {
+        Box::pin(self.exchange(method, path, headers, body))
+    }
+
+    async fn exchange(
         &self,
         method: Method,
         path: &str,
