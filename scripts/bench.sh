@@ -8,6 +8,7 @@
 #   scripts/bench.sh --entities            entities beside etcd, which must be on the PATH
 #   scripts/bench.sh --costs               the write path; with --before FILE, beside another build
 #   scripts/bench.sh --rounds 20           steadier ratios
+#   PROFILE=release scripts/bench.sh       the build that `cargo install` makes
 #   scripts/bench.sh --help                the parts, and where data goes
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,8 +21,8 @@ if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v na
   exit 1
 fi
 
-export CARGO_PROFILE_DIST_STRIP=false   # allocations are counted by the names of functions
-build() { cargo build --profile dist "$@" --message-format=json-render-diagnostics; }
+export CARGO_PROFILE_RELEASE_STRIP=false   # allocations are counted by the names of functions
+build() { cargo build --profile "${PROFILE:-dist}" "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {

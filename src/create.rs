@@ -32,6 +32,7 @@ const ENTITY_EXAMPLE: &str = "accounts";
 const ENTITY_TESTS: &str = include_str!("../tests/examples/bank_tests.rs");
 /// The end of each project's Cargo.toml.
 const PROFILES: &str = include_str!("create/profiles.toml");
+const ENTITY_PROFILES: &str = include_str!("create/entity_profiles.toml");
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
     actix alloc core ringwork serde std test \
@@ -209,7 +210,7 @@ serde = {{ version = "1", features = ["derive"] }}
 [dev-dependencies]
 ringwork = {{ package = "ringwork-entity", path = {path}, features = ["simulation"] }}"#
     );
-    manifest_with(name, &dependencies)
+    manifest_with(name, &dependencies) + ENTITY_PROFILES
 }
 
 /// The code of an example, with the project's name as its service and in its routes.
