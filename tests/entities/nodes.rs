@@ -237,6 +237,32 @@ fn an_operator_repairs_a_key() {
 }
 
 #[test]
+fn a_late_former_name_hides_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |version| launch(directory.path()).variable("LEDGER_VERSION", version).attempt().unwrap();
+    assert_eq!(start("first").ask("POST", "/accounts/ann/deposit", r#"{"cents": 1}"#).status, 200);
+    assert_eq!(start("unrelated").ask("POST", "/wallets/ann/deposit", r#"{"cents": 7}"#).status, 200);
+
+    let node = start("wallets");
+    wait_until("doctor notices the key", || {
+        run(&node, "doctor").unwrap().contains("'entities keys hidden:wallets'")
+    });
+    assert!(run(&node, "entities delete hidden:accounts ann --yes").is_err(), "that key is in use");
+    assert!(run(&node, "entities delete hidden:wallets ann --yes").unwrap().contains(r#"{"cents":7}"#));
+
+    wait_until("it is gone", || run(&node, "doctor").unwrap().contains("ok       entities"));
+    assert_eq!(shown(&node, "wallets", "ann")["state"], json!({ "cents": 1 }));
+}
+
+#[test]
+fn a_grant_for_no_module_gets_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = launch(directory.path()).attempt().unwrap();
+    assert!(run(&node, "user grant role:clerk acounts.read").unwrap().contains("warning: no module"));
+    assert!(!run(&node, "user grant role:clerk accounts.read").unwrap().contains("warning"));
+}
+
+#[test]
 fn queries_keep_texts() {
     let directory = tempfile::tempdir().unwrap();
     let node = launch(directory.path()).variable("LEDGER_VERSION", "echo").attempt().unwrap();
@@ -255,6 +281,7 @@ fn queries_keep_texts() {
     {
         assert_eq!(get(query).json()["code"], code, "{query}");
     }
+    assert!(get("lists?text=a&numbers=0.5").body.contains("numbers[0]: invalid type: floating point"));
     assert!(!node.ask("GET", "/openapi.json", "").body.contains(r#""schema":true"#));
 
     let answer = get("by_pairs");

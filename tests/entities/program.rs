@@ -102,6 +102,20 @@ impl Wallet {
     }
 }
 
+/// It has the new name, but not the former one.
+#[derive(Default, Serialize, Deserialize)]
+struct Unrelated {
+    cents: u64,
+}
+
+#[ringwork::entity("wallets")]
+impl Unrelated {
+    #[route]
+    fn deposit(&mut self, cents: u64) {
+        self.cents += cents;
+    }
+}
+
 /// It has only dropped the note.
 #[derive(Default, Serialize, Deserialize)]
 struct Smaller {
@@ -130,6 +144,7 @@ fn main() -> std::process::ExitCode {
         Ok("newer") => modules.entity::<Newer>(),
         Ok("renamed") => modules.entity::<Renamed>(),
         Ok("wallets") => modules.entity::<Wallet>(),
+        Ok("unrelated") => modules.entity::<Unrelated>(),
         Ok("smaller") => modules.entity::<Smaller>(),
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),

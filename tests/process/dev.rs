@@ -340,3 +340,17 @@ fn two_sites_are_linked_in_each_run() {
         assert_eq!(dev.end().0, Some(0));
     }
 }
+
+#[test]
+fn a_lost_first_node_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let base_port = free_base_port(2);
+    let dev = Dev::start_nodes(2, directory.path(), base_port, "two nodes serve:\n");
+    dev.signal("INT");
+    assert_eq!(dev.end().0, Some(0));
+
+    std::fs::remove_dir_all(directory.path().join("n1")).unwrap();
+    let said =
+        String::from_utf8(command_for(2, directory.path(), base_port).output().unwrap().stderr).unwrap();
+    assert!(said.contains("n1 is not the data directory that n1 had"), "{said}");
+}

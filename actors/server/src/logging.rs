@@ -7,6 +7,7 @@
 //! (the names of a node's parts).
 
 mod grouping;
+mod level;
 mod output;
 mod queue;
 mod repeats;
@@ -89,6 +90,7 @@ pub enum LogError {
 
 /// Audit lines pass at any level, unless the setting names their target.
 fn filter_of(level: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
+    let level = &level::as_meant(level);
     let mut filter = EnvFilter::try_new(level)?;
     for directive in targets::translated(level) {
         filter = filter.add_directive(directive.parse()?);
@@ -148,14 +150,22 @@ impl Log {
             Writer { queue: queue.clone(), grouping: grouping.clone(), output, style, lost: Lost::default() };
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
 
-        let read = |text: &str| filter_of(text).map_err(|error| error.to_string());
+        level::warn_if_missing(&settings.level);
+        let read = |text: &str| match text.is_ascii() {
+            true => filter_of(text).map_err(|error| error.to_string()),
+            false => Err("a level has only ASCII characters".to_owned()),
+        };
         let level = RunTimeSetting {
             key: "log.level".to_owned(),
             family: Family::Settings,
             takes: "error, warn, info, debug or trace, or such words for parts".to_owned(),
             configured: settings.level.clone(),
             check: Box::new(move |text| read(text).map(|_| ())),
-            apply: Box::new(move |text| handle.reload(read(text)?).map_err(|error| error.to_string())),
+            apply: Box::new(move |text| {
+                handle.reload(read(text)?).map_err(|error| error.to_string())?;
+                level::warn_if_missing(text);
+                Ok(())
+            }),
         };
         Ok((Self { queue, grouping, is_file }, level))
     }

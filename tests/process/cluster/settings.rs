@@ -73,6 +73,8 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
     wait_value(cluster.node(1), "chat.w", ("all", "cluster"));
     let (_, source) = value(cluster.node(1), "log.level");
     assert_eq!(source, "configuration");
+    let misplaced = cluster.ask(1, "DELETE", "/admin/settings/handoff.limit", r#"{"of": "n2"}"#);
+    assert_eq!(misplaced.json()["code"], "bad-body");
     assert_eq!(value(cluster.node(1), "handoff.limit"), ("8".into(), "cluster".into()));
     run(cluster.node(1), &["unset", "handoff.limit"]);
     wait_value(cluster.node(0), "handoff.limit", ("3", "configuration"));

@@ -122,6 +122,10 @@ async fn join(
                     *obstacle = format!("{} has not staged its join", node.name);
                     if polls >= OWN_JOIN_POLLS || !node.is_new {
                         let asked = node.client()?.with_answer_timeout(ANSWER_TIMEOUT);
+                        if let Ok(members) = asked.get("/admin/members").await {
+                            refuse_lost_seed(first, &cluster, &understood(&members, asked.url())?)?;
+                        }
+
                         let seed = json!({ "seed": first.cluster.to_string() });
                         if let Err(error) = asked.post("/admin/cluster/join", Some(&seed)).await {
                             *obstacle = error.to_string();
@@ -145,6 +149,19 @@ async fn join(
         polls += 1;
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Without its data directory the first node creates a new cluster, which the others must not be told to join.
+fn refuse_lost_seed(first: &DevNode, its: &ClusterStatus, other: &ClusterStatus) -> Result<(), CliError> {
+    if other.cluster == its.cluster || other.members.iter().all(|member| member.name != first.name) {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "{} is not the data directory that {} had in this cluster. Put that one back, or begin anew with another \
+         --data-dir. The other nodes still have their data: see \"A lost machine\" in docs/failures.md",
+        first.directory.display(),
+        first.name
+    )))
 }
 
 fn names(staged: &[StagedChange]) -> String {

@@ -60,6 +60,9 @@ pub(crate) struct Kind {
     pub(crate) set: Method,
 }
 
+/// Operators write this before the present name of a renamed entity to reach keys that are stored under that name.
+pub(crate) const HIDDEN: &str = "hidden:";
+
 /// The names of the calls of operators. No method can have them.
 pub(crate) const SET: &str = "\0set";
 pub(crate) const DELETE: &str = "\0delete";

@@ -1,6 +1,6 @@
 //! The routes for operators.
 
-use crate::call::method::{DELETE, SET};
+use crate::call::method::{DELETE, HIDDEN, SET};
 use crate::call::state::STATE_BYTES_MAX;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
@@ -81,27 +81,28 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
 }
 
 pub(crate) fn describe(api: &mut Api) {
+    let entity = || text(1, HIDDEN.len() + 32);
     let key = || text(1, KEY_BYTES_MAX);
 
     api.route(&format!("GET {STATUS}"), "The groups of entities").answers::<EntityStatus>(200);
 
     api.route(&format!("GET {KEYS}"), "The keys of an entity")
-        .needs("entity", text(1, 32), "Its name")
+        .needs("entity", entity(), "Its name")
         .query("prefix", key(), "How the keys begin")
         .query("after", key(), "The last key of the page before")
         .query("limit", number(1, KEYS_MAX as u64), "The most keys of a page")
         .answers::<EntityKeys>(200);
     api.route(&format!("GET {KEY}"), "One key of an entity")
-        .needs("entity", text(1, 32), "Its name")
+        .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
         .answers::<EntityKey>(200);
     api.route(&format!("POST {SET_KEY}"), "Replaces the state of a key")
-        .needs("entity", text(1, 32), "Its name")
+        .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
         .takes::<SetOrder>()
         .answers::<Value>(200);
     api.route(&format!("POST {DELETE_KEY}"), "Deletes the state and the timers of a key")
-        .needs("entity", text(1, 32), "Its name")
+        .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
         .answers::<Value>(200);
 
@@ -141,9 +142,10 @@ async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a st
         return Ok(kind.name);
     }
 
-    let may_have_keys = is_service_name(name) && !consensus.is_unused();
-    if may_have_keys && !keys::list(caller, name, "", None, 1).await.map_err(of_a_read)?.keys.is_empty() {
-        return Ok(name);
+    let stored = name.strip_prefix(HIDDEN).unwrap_or(name);
+    let may_have_keys = is_service_name(stored) && !entities.contains_key(stored) && !consensus.is_unused();
+    if may_have_keys && !keys::list(caller, stored, "", None, 1).await.map_err(of_a_read)?.keys.is_empty() {
+        return Ok(stored);
     }
     let known = Vec::from_iter(entities.values().map(|kind| kind.present_name)).join(", ");
     let why = format!("no entity is named {:?}; there are: {known}", quoted(name));
@@ -198,8 +200,12 @@ async fn set_key(
     Ok(Json(json!({})))
 }
 
-async fn delete_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<Value>, Problem> {
-    input::same_origin(&request)?;
+async fn delete_key(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    changes::only_query(&state, &request, payload).await?;
     let consensus = consensus(&state)?;
     let address = address_in(&request, &consensus).await?;
 

@@ -56,3 +56,15 @@ pub async fn optional<T: DeserializeOwned + Default>(
 pub async fn nothing(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<(), Problem> {
     optional::<NoBody>(state, request, payload, NO_BODY_EXAMPLE).await.map(|NoBody {}| ())
 }
+
+/// Like [`nothing`], for a change whose options are in the query. In a body they would be ignored.
+pub async fn only_query(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<(), Problem> {
+    input::same_origin(request)?;
+    let bytes = input::body(request, payload, state.body_bytes_max, state.request_timeout).await?;
+    match bytes.trim_ascii() {
+        b"" | b"{}" | b"null" => Ok(()),
+        _ => {
+            Err(Problem::bad_request("bad-body", "this request takes its options in the query; send no body"))
+        }
+    }
+}

@@ -98,6 +98,11 @@ fn declared(permission: &str) -> Option<(&'static Permissions, &str)> {
     all.find(|known| known.service == service || known.aliases.contains(&service)).map(|known| (known, verb))
 }
 
+/// The service of a permission, if the program declares no permissions for it.
+pub fn undeclared_service(permission: &str) -> Option<&str> {
+    permission.split_once('.').filter(|_| declared(permission).is_none()).map(|(service, _)| service)
+}
+
 /// The verbs of each service that declares some, in lines for the help.
 pub fn table() -> String {
     const VERBS_IN_A_LINE: usize = 6;
@@ -262,7 +267,8 @@ pub fn parse(text: &str) -> Result<String, String> {
         [known.read, known.write, known.others, known.administer].concat()
     });
     if verb != "*" && !known.contains(&verb) {
-        return wrong(format!("{service} has {} and *", known.join(", ")));
+        let doubt = if declared.is_some() { "" } else { ", if there is such a module" };
+        return wrong(format!("{service} has {} and *{doubt}", known.join(", ")));
     }
     Ok(format!("{service}.{verb}"))
 }

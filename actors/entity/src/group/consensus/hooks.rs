@@ -2,6 +2,7 @@
 
 use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
+use crate::call::method::{HIDDEN, Kind};
 use crate::call::protocol::{Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::group::leader;
@@ -305,10 +306,23 @@ impl Consensus {
 
         let names =
             Vec::from_iter(BTreeSet::from_iter(strangers.values().flat_map(|(names, _)| names.clone())));
+
+        // In commands the present name of an entity means the keys that are in use, so the advice must not have it.
+        if let Some(kind) =
+            self.local.entities.values().find(|kind| names.iter().any(|name| name == kind.present_name))
+        {
+            let Kind { name, present_name, .. } = kind;
+            return Some(format!(
+                "keys of {present_name} were written before it got `formerly = \"{name}\"`, and are hidden now. See \
+                 'entities keys {HIDDEN}{present_name}'; 'entities show' and 'entities delete' take that name, too"
+            ));
+        }
+
         let first = names.first()?;
         Some(format!(
             "keys of {} are stored, and the program has no such entity. If it was renamed, add \
-             `formerly = \"{first}\"` to it; otherwise see 'entities keys {first}' and 'entities delete'",
+             `formerly = \"{first}\"` to it, which hides what was written since; otherwise see \
+             'entities keys {first}' and 'entities delete'",
             names.join(" and ")
         ))
     }

@@ -80,6 +80,15 @@ impl Form {
     }
 }
 
+type ArgumentError = serde_path_to_error::Error<serde_json::Error>;
+
+fn argument_of(error: &ArgumentError) -> Option<&str> {
+    match error.path().iter().next()? {
+        Segment::Map { key } => Some(key),
+        _ => None,
+    }
+}
+
 /// Reads the arguments, each with its form and whether it is required. Only their types tell a text from a number, so
 /// the next meaning of a parameter is tried when one does not fit.
 pub(super) fn arguments<M: DeserializeOwned>(
@@ -99,6 +108,7 @@ pub(super) fn arguments<M: DeserializeOwned>(
         }
     }
 
+    let mut earlier: Option<ArgumentError> = None;
     loop {
         let given = Value::from_iter(meanings.iter().map(|(name, meanings)| (*name, meanings[0].clone())));
         let error = match serde_path_to_error::deserialize(given) {
@@ -106,10 +116,14 @@ pub(super) fn arguments<M: DeserializeOwned>(
             Err(error) => error,
         };
 
-        let others = match error.path().iter().next() {
-            Some(Segment::Map { key }) => meanings.get_mut(key.as_str()).filter(|others| others.len() > 1),
-            _ => None,
-        };
+        // An error in an element of a list says more than that the last meaning is no list.
+        let depth = |error: &ArgumentError| error.path().iter().len();
+        let deeper =
+            earlier.take().filter(|it| argument_of(it) == argument_of(&error) && depth(it) > depth(&error));
+        let error = &*earlier.insert(deeper.unwrap_or(error));
+
+        let others =
+            argument_of(error).and_then(|name| meanings.get_mut(name)).filter(|others| others.len() > 1);
         if others.and_then(VecDeque::pop_front).is_none() {
             let names = Vec::from_iter(described.iter().map(|(name, ..)| *name)).join(", ");
             let why = format!("{}; the parameters are: {names}", quoted(&error.to_string()));

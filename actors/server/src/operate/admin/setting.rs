@@ -6,7 +6,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_cluster::cluster::administration::ClusterSetting;
 use ringwork_core::limits::SETTING_VALUE_BYTES_MAX;
 use ringwork_http::front::AppState;
-use ringwork_http::front::changes::{answer, needed};
+use ringwork_http::front::changes::{answer, needed, only_query};
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::problem::Problem;
 use ringwork_http::security::account::Accounts;
@@ -113,12 +113,16 @@ fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn unset(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
-    answer(try_unset(&state, &request).await)
+async fn unset(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    answer(try_unset(&state, &request, payload).await)
 }
 
-async fn try_unset(state: &AppState, request: &HttpRequest) -> Result<ClusterSetting, Problem> {
-    input::same_origin(request)?;
+async fn try_unset(
+    state: &AppState,
+    request: &HttpRequest,
+    payload: Payload,
+) -> Result<ClusterSetting, Problem> {
+    only_query(state, request, payload).await?;
     let key = key(request)?;
     let query = Query::parse_only(request, &["of"])?;
     let of = query.get("of");

@@ -360,14 +360,29 @@ async fn permissions(
     Ok((permissions, on))
 }
 
+/// Why a grant may have no effect. It is still stored: a module can come with the next deploy.
+fn warning_of_grant(state: &AppState, permission: &str, on: &str) -> Option<String> {
+    if permission.starts_with("admin.") && on != ANY {
+        return Some(format!("{permission} counts only in a grant on {ANY}"));
+    }
+
+    let service = permission::undeclared_service(permission)?;
+    let is_hosted = ringwork_cluster::backup::services(&state.core).contains(&service);
+    (!is_hosted).then(|| {
+        format!(
+            "no module of this node stores data as {service}, so {permission} counts only for routes of your own. A \
+             renamed entity has the permissions of its former name"
+        )
+    })
+}
+
 async fn grant(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let granted = async {
         let name = name(&request)?;
         let (permissions, on) = permissions(&state, &request, payload).await?;
         let is_role = name.starts_with(ROLE_PREFIX);
-        let unused = permissions.iter().filter(|permission| permission.starts_with("admin.") && on != ANY);
         let warnings =
-            Vec::from_iter(unused.map(|permission| format!("{permission} counts only in a grant on {ANY}")));
+            Vec::from_iter(permissions.iter().filter_map(|one| warning_of_grant(&state, one, &on)));
 
         let mut account = changed(&state, &name, move |known| {
             // The first grant to a role creates it.
