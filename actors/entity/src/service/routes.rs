@@ -7,8 +7,9 @@ use crate::call::entity::{Entity, Target};
 use crate::call::method::{Handle, Method};
 use crate::service::admin;
 use crate::store::rows::KEY_BYTES_MAX;
+use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, ContentType};
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
 use query::Form;
@@ -235,10 +236,10 @@ fn response(
         false => Problem::failed(format!("the reply cannot be written as JSON: {error}")),
     })?;
     if !is_error {
-        return Ok(HttpResponse::Ok()
-            .insert_header(ContentType::json())
-            .insert_header((CACHE_CONTROL, "no-store"))
-            .body(json));
+        let mut response = HttpResponse::with_body(StatusCode::OK, BoxBody::new(json));
+        response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+        response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
+        return Ok(response);
     }
 
     let error: Value = serde_json::from_slice(&json).unwrap_or_default();
