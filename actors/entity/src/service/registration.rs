@@ -50,7 +50,7 @@ impl HostEntities for Modules {
     }
 }
 
-/// Adds the routes and the command for operators, once. It is not generic, or each build of a program would compile them.
+/// Adds the routes and the command for operators, once. It is not generic, or each program would compile them.
 fn with_operations(modules: Modules) -> Modules {
     if modules.has_command("entities") {
         return modules;
