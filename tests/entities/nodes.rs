@@ -106,7 +106,7 @@ fn routes_check_their_input() {
         assert_eq!(node.ask(method, path, body).status, status, "{method} {path} {body}");
     }
 
-    assert!(node.ask("GET", "/probes/ann/has?tokens=x", "").body.contains("tokens: invalid type"));
+    assert!(node.ask("GET", "/probes/ann/has?tokens=x", "").body.contains("tokens[0]: invalid type"));
 
     let api = node.ask("GET", "/openapi.json", "").json();
     let operation = &api["paths"]["/probes/{key}/change"]["post"];
