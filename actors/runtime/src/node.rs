@@ -45,7 +45,6 @@ use ringwork_replication::{LinkHost, Replication};
 pub use ringwork_store::start_error::StartError;
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -173,7 +172,7 @@ pub struct Node {
     agent: Option<Postbox<GossipAgent>>,
     directory: Option<PathBuf>,
     identity: Identity,
-    lock: Option<File>,
+    lock: Option<identity::DirectoryLock>,
 }
 
 impl Node {

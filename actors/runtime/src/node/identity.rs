@@ -31,12 +31,23 @@ pub(crate) struct Identity {
     pub(crate) synced: bool,
 }
 
-pub(crate) fn lock(directory: &Path) -> Result<File, StartError> {
+/// Keeps other nodes out of a data directory until it is dropped.
+#[derive(Debug)]
+pub(crate) struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a process that another thread is starting has a copy of the descriptor for a moment.
+        let _ = self.0.unlock();
+    }
+}
+
+pub(crate) fn lock(directory: &Path) -> Result<DirectoryLock, StartError> {
     fs::create_dir_all(directory).map_err(files::io_error(directory))?;
     let path = directory.join("lock");
     let file = File::create(&path).map_err(files::io_error(&path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse(directory.to_owned())),
         Err(TryLockError::Error(source)) => Err(FileError::Io { path, source }.into()),
     }
@@ -115,5 +126,21 @@ pub(crate) fn own_member(options: &NodeOptions, identity: &Identity) -> Result<M
 impl Identity {
     pub(crate) fn keep(&self, directory: &Path) -> Result<(), FileError> {
         files::write_whole(&directory.join("identity"), Kind::Identity, IDENTITY_FILE_VERSION, self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copied_descriptor_keeps_no_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = lock(directory.path()).unwrap();
+        let _of_child = first.0.try_clone().unwrap();
+        assert!(lock(directory.path()).is_err());
+
+        drop(first);
+        assert!(lock(directory.path()).is_ok());
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::node::copied::DirectoryIdentity;
 use crate::node::damage::{self, DamagedFile};
-use crate::node::identity::{Identity, Life, count_boot, identify, lock, machine_boot, own_member};
+use crate::node::identity::{
+    DirectoryLock, Identity, Life, count_boot, identify, lock, machine_boot, own_member,
+};
 use crate::node::old_data::Position;
 use crate::node::{DataLocation, NodeOptions, directory, rebuild};
 use ringwork_cluster::cluster::metadata_manager;
@@ -29,7 +31,6 @@ use ringwork_store::unverified::Unverified;
 use ringwork_store::{
     Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
 };
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ const STAMP_LIFE_MASK: u32 = 0x00ff_ffff;
 /// Phase 1: identify the data directory and how its last run ended.
 pub(super) struct DataDirectory {
     pub(super) path: Option<PathBuf>,
-    pub(super) lock: Option<File>,
+    pub(super) lock: Option<DirectoryLock>,
     place: Option<DirectoryIdentity>,
     rebuild: bool,
     pub(super) identity: Identity,
