@@ -27,9 +27,10 @@ class Terminal:
     def type(self, text):
         os.write(self.outside, text.encode())
 
-    def wait_for(self, text):
+    def wait_for(self, text, rows=slice(None)):
+        """What the program writes after the text may not be on the screen yet."""
         deadline = time.monotonic() + 60
-        while text not in "\n".join(self.screen.display):
+        while text not in "\n".join(self.screen.display[rows]):
             assert time.monotonic() < deadline, "\n".join([f"no {text!r} in", *self.screen.display])
             if select.select([self.outside], [], [], 1)[0]:
                 self.stream.feed(os.read(self.outside, 65536))
@@ -63,6 +64,7 @@ def chat_outlasts_its_node(own, other):
     terminal.wait_for("> hel")
     other.run("chat", "send", "ann", "meanwhile")
     terminal.wait_for("meanwhile")
+    terminal.wait_for("> hel", rows=slice(-1, None))
     assert terminal.screen.display[-1].strip() == "> hel"
     terminal.type("lo\n")
     terminal.wait_for("bob  hello")
