@@ -3,10 +3,10 @@
 
 use ringwork::entities::*;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-const HISTORY_MAX: usize = 100;
+const PAGE_LINES: u64 = 100;
 const TEXT_BYTES_MAX: usize = 2000;
 
 /// The section `[module.rooms]`.
@@ -23,6 +23,13 @@ struct Line {
     at_ms: u64,
 }
 
+#[derive(Serialize, Deserialize)]
+struct NumberedLine {
+    number: u64,
+    #[serde(flatten)]
+    line: Line,
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Happened<'a> {
@@ -34,10 +41,11 @@ enum Happened<'a> {
 #[derive(Default, Serialize, Deserialize)]
 struct Room {
     members: BTreeSet<String>,
-    history: VecDeque<Line>,
+    history: Log<Line>,
 }
 
-#[ringwork::entity("rooms", events)]
+// Version 1 had the history in a `VecDeque`.
+#[ringwork::entity("rooms", events, version = 2)]
 impl Room {
     /// Becomes a member, or stays one.
     #[route]
@@ -69,10 +77,7 @@ impl Room {
 
         let line = Line { user, text, at_ms: context.now_ms() };
         context.publish(Happened::Said(&line));
-        self.history.push_back(line);
-        if self.history.len() > HISTORY_MAX {
-            self.history.pop_front();
-        }
+        self.history.push(line);
         Ok(())
     }
 
@@ -81,10 +86,12 @@ impl Room {
         self.members.clone()
     }
 
+    /// The last lines, or those before the one with a number.
     #[route]
-    fn history(&self, last: Option<usize>) -> Vec<Line> {
-        let skipped = self.history.len().saturating_sub(last.unwrap_or(HISTORY_MAX));
-        self.history.iter().skip(skipped).cloned().collect()
+    fn history(&self, last: Option<u64>, before: Option<u64>) -> Vec<NumberedLine> {
+        let end = before.unwrap_or(u64::MAX).min(self.history.numbers().end);
+        let lines = self.history.range(end.saturating_sub(last.unwrap_or(PAGE_LINES))..end);
+        lines.map(|(number, line)| NumberedLine { number, line }).collect()
     }
 
     /// Removes the room with its history.

@@ -49,15 +49,16 @@ struct Arguments {
     /// Compare with Redis and NATS instead, which must be on the PATH.
     #[arg(long, conflicts_with = "only")]
     peers: bool,
-    /// Measure entities beside etcd instead, with this program. The parts are `calls` and `idle`.
-    #[arg(long, value_name = "FILE", conflicts_with = "peers")]
+    /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
+    /// `ten-million` (the same, and a larger index), `before`, `idle`.
+    #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,
     /// `links`, `first-copy`.
-    #[arg(long, conflicts_with_all = ["peers", "entities"])]
+    #[arg(long, conflicts_with_all = ["peers", "entities"], group = "compared")]
     costs: bool,
-    /// Another build of `ringwork`, to compare `counts` and `store` with.
-    #[arg(long, value_name = "FILE", requires = "costs")]
+    /// Another build of the program, for the parts `counts`, `store` and `before`.
+    #[arg(long, value_name = "FILE", requires = "compared")]
     before: Option<PathBuf>,
     /// The manual. The comparison with the peers is written into it.
     #[arg(long, value_name = "DIR")]
@@ -120,7 +121,7 @@ fn main() -> Outcome {
 
     let arguments = Arguments::parse();
     let names = if arguments.entities.is_some() {
-        &["calls", "idle"][..]
+        &peers::entities::PARTS[..]
     } else if arguments.costs {
         &peers::costs::PARTS[..]
     } else {
@@ -148,9 +149,13 @@ fn main() -> Outcome {
     if arguments.entities.is_some() || arguments.costs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let measured = match arguments.entities {
-            Some(ledger) => {
-                runtime.block_on(peers::entities::measure(&suite, ledger, &arguments.only, &mut table))
-            }
+            Some(ledger) => runtime.block_on(peers::entities::measure(
+                &suite,
+                ledger,
+                arguments.before,
+                &arguments.only,
+                &mut table,
+            )),
             None => {
                 runtime.block_on(peers::costs::measure(&suite, arguments.before, &arguments.only, &mut table))
             }

@@ -125,14 +125,21 @@ impl Process {
         self.scheduled(2)
     }
 
-    /// The sum of one of the scheduler's counters over all threads.
+    /// The sum of one of the scheduler's counters over all threads, and over the children that PostgreSQL has instead.
     fn scheduled(&self, field: usize) -> u64 {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id()));
+        let own = self.child.id().to_string();
+        let is_ours = |process: &std::fs::DirEntry| {
+            let status = std::fs::read_to_string(process.path().join("stat")).unwrap_or_default();
+            let parent = status.rsplit(')').next().and_then(|rest| rest.split_whitespace().nth(1));
+            process.file_name() == *own || parent == Some(&own)
+        };
+        let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten().filter(is_ours);
+        let tasks = processes.flat_map(|process| std::fs::read_dir(process.path().join("task")));
         let of_task = |task: std::fs::DirEntry| {
             let text = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
             text.split_whitespace().nth(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default()
         };
-        tasks.into_iter().flatten().flatten().map(of_task).sum()
+        tasks.flatten().flatten().map(of_task).sum()
     }
 
     /// The process id.

@@ -2,11 +2,13 @@
 //! loaded in turn.
 
 mod client;
+mod collections;
 pub mod costs;
 pub mod entities;
 mod links;
 mod load;
 mod plot;
+mod postgres;
 mod servers;
 
 use crate::node::{Cluster, PROTOBUF_PORT, Process};

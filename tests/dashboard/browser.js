@@ -240,6 +240,18 @@ test("entities are shown", async (context) => {
   await page.locator("#entities-groups").getByText("no majority").first().waitFor();
 });
 
+test("collections are paged", async (context) => {
+  const node = await startProgram(process.env.LEDGER, "l1");
+  const fill = { method: "POST", headers: { "content-type": "application/json" }, body: '{"count": 400}' };
+  assert.ok((await fetch(`${node.url}/lists/${encodeURIComponent(HOSTILE)}/fill`, fill)).ok);
+
+  const page = await open(node, context);
+  await view(page, "Entities");
+  await page.locator("#entities-indexes").getByText("12 of 12").waitFor();
+  for (const name of ["Largest keys", HOSTILE, "Elements of log", "Next elements"]) await page.getByRole("button", { name }).click();
+  await page.locator("#entities-elements").getByText("99", { exact: true }).waitFor();
+});
+
 test("a call in quarantine is named", async (context) => {
   process.env.LEDGER_VERSION = "faulty";
   const ended = await startProgram(process.env.LEDGER, "q1");

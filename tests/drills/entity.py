@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Five nodes in network namespaces, and many clients on a few accounts, while nodes fail. Needs root and iproute2.
 
-The program is examples/bank.rs, or `ledger` of tests/entities. The checker is in tests/entities/checker.
+The program is examples/bank.rs, or `ledger` of tests/entities. With LEDGER_VERSION=journal, its accounts are
+collections. The checker is in tests/entities/checker.
 
 - Calls to the `checked` accounts are repeated with their Idempotency-Key until they have a reply. Porcupine judges them.
 - The `trading` accounts only transfer, so their sum stays, also in a backup.

@@ -6,6 +6,7 @@
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;
+mod collections;
 mod jobs;
 mod nodes;
 mod probe;
@@ -13,6 +14,9 @@ mod quarantine;
 mod reference;
 mod scripts;
 mod seeds;
+mod shelf;
+mod shelf_scripts;
+mod shelf_seeds;
 mod stored;
 
 #[global_allocator]

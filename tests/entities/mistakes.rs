@@ -39,6 +39,10 @@ impl Good {
     fn unraised(_old: Other) {}
     #[convert] // error: write `#[convert(from = 1)]`
     fn from_what(_old: Other) {}
+    #[index]
+    fn without_terms(&self) {} // error: an index is
+    #[index(unique)] // error: write `#[index]`
+    fn unique(&self) {}
     fn kept(&self) {}
     #[formerly("kept")]
     fn twin(&self) {} // error: has or had this name

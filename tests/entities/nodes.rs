@@ -133,6 +133,8 @@ fn grants_name_methods_and_keys() {
     node.ask("POST", "/admin/users/root/tokens", r#"{"name": "t"}"#);
     node.ask("PUT", "/admin/users/ann", "{}");
     run(&node, "user grant ann probes.put,probes.read --on ann").unwrap();
+    run(&node, "user grant ann notes.find --on by_start").unwrap();
+    run(&node, "user grant ann notes.read").unwrap();
     let token = node.ask("POST", "/admin/users/ann/tokens", r#"{"name": "t"}"#).json()["token"].clone();
     let login = format!("Bearer {}", token.as_str().unwrap());
     run(&node, "set security.required true").unwrap();
@@ -145,6 +147,9 @@ fn grants_name_methods_and_keys() {
         ("POST", "/probes/bob/put"),
         ("POST", "/probes/ann/change"),
         ("GET", "/probes/bob/events"),
+        ("GET", "/notes/by_start"),
+        ("GET", "/notes/by%5Fstart"),
+        ("GET", "/admin/backup/entities/largest"),
         ("GET", "/accounts/ann/balance"),
         ("GET", "/admin/backup/entities/key?entity=probes&key=bob"),
     ] {

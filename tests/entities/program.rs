@@ -1,4 +1,4 @@
-//! A node with the probe, and with accounts like those of examples/bank.rs whose withdrawals await.
+//! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
 //! `faulty` or `echo`.
@@ -6,6 +6,7 @@
 mod echo;
 mod faulty;
 mod probe;
+mod sized;
 
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
@@ -134,7 +135,8 @@ fn main() -> std::process::ExitCode {
     let bug = std::env::var("LEDGER_BUG").ok().map(|name| match name.as_str() {
         "UnlockEarly" => Mutant::UnlockEarly,
         "ReadWithoutMajority" => Mutant::ReadWithoutMajority,
-        _ => panic!("LEDGER_BUG is UnlockEarly or ReadWithoutMajority"),
+        "KeepIndexesInRestore" => Mutant::KeepIndexesInRestore,
+        _ => panic!("LEDGER_BUG is UnlockEarly, ReadWithoutMajority or KeepIndexesInRestore"),
     });
     let modules = Modules::default().entity::<probe::Probe>().shared(move || plant(bug));
     let modules = modules
@@ -148,6 +150,7 @@ fn main() -> std::process::ExitCode {
         Ok("smaller") => modules.entity::<Smaller>(),
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),
-        _ => modules.entity::<Account>(),
+        Ok("journal") => modules.entity::<sized::Journal>(),
+        _ => sized::add(modules.entity::<Account>()),
     })
 }

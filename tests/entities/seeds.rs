@@ -212,12 +212,15 @@ fn a_repeated_run_shows_its_calls() {
     assert!(has("probes/ann count") && has("call 1 returns") && !has("key0"), "{:?}", report.text.last());
 }
 
+pub(crate) fn chosen(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(chosen) = std::env::var("ENTITY_SEEDS") else { return usual };
+    let (first, end) = chosen.split_once("..").expect("ENTITY_SEEDS is a range");
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
 #[test]
 fn seeds_pass_and_repeat() {
-    let chosen = std::env::var("ENTITY_SEEDS").unwrap_or_else(|_| format!("{SEEDS:?}"));
-    let (first, end) = chosen.split_once("..").expect("ENTITY_SEEDS is a range");
-
-    ringwork_sim::workload::run_seeds(first.parse().unwrap()..end.parse().unwrap(), &|seed, is_readable| {
+    ringwork_sim::workload::run_seeds(chosen(SEEDS), &|seed, is_readable| {
         let run = || {
             RUNG.take();
             run_seed(host, seed, is_readable, step, check)

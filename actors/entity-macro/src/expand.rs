@@ -1,6 +1,7 @@
 //! Writes a message for each method, a client with the same methods, and the tables from which a node hosts them. All
 //! of it is in an unnamed constant, so it adds no names to the author's module.
 
+use crate::index;
 use crate::parse::{Argument, Entity, Method};
 use proc_macro_crate::{FoundCrate, crate_name};
 use proc_macro2::{Span, TokenStream};
@@ -25,8 +26,17 @@ fn message_of(method: &Method) -> Ident {
 }
 
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
-    let Entity { name, present_name, state, has_events_route, version, conversions, methods, errors } =
-        entity;
+    let Entity {
+        name,
+        present_name,
+        state,
+        has_events_route,
+        version,
+        conversions,
+        methods,
+        indexes,
+        errors,
+    } = entity;
     let ringwork = our_crate();
     let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
     let messages = methods.iter().map(|method| message(entity, method));
@@ -49,8 +59,11 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
         methods.iter().filter(move |it| it.writes == writes).filter_map(|it| it.permission.as_deref())
     };
     let writing = BTreeSet::from_iter(verbs(true).filter(|verb| *verb != "read").chain(["write"]));
-    let reading = BTreeSet::from_iter(verbs(false).filter(|verb| !writing.contains(verb)).chain(["read"]));
+    let reading = verbs(false).chain(indexes.iter().filter_map(|it| it.permission.as_deref()));
+    let reading = BTreeSet::from_iter(reading.filter(|verb| !writing.contains(verb)).chain(["read"]));
 
+    let (terms, queries, index_routes) =
+        (index::terms(entity), index::queries(entity), index::routes(entity));
     quote! {
         #errors
 
@@ -80,14 +93,18 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                     #(#conversions)*
                     ::core::option::Option::None
                 }
+
+                #terms
             }
 
             #(#messages)*
+            #queries
 
             impl __ringwork::internal::Registered for #state {
                 const METHODS: &'static [__ringwork::Method] = &[#(#calls),*];
                 const ROUTES: &'static [__ringwork::MethodRoute] = &[#(#routes),*];
                 const HAS_EVENTS_ROUTE: bool = #has_events_route;
+                #index_routes
             }
 
             __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));

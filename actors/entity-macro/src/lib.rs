@@ -1,6 +1,7 @@
 //! `#[ringwork::entity]`. `parse` reads the author's `impl` and names its mistakes; `expand` writes the code.
 
 mod expand;
+mod index;
 mod parse;
 
 use proc_macro::TokenStream;
@@ -12,6 +13,8 @@ use quote::quote;
 /// - A method with `&mut self` writes, and one with `&self` reads. An `Err` or a panic undoes the call.
 /// - `&mut Context` or `&Context` may follow `self`. All other arguments and the reply are sent between nodes.
 /// - `#[route]` adds an HTTP route for a method. `#[route(permission = "pay")]` gives it a permission of its own.
+/// - `#[index]` on `fn name(&self) -> Term` lets queries find a key by that term. It can have a `#[route]`, too.
+///   `#[index(version = 2)]` builds it again after its code has changed.
 /// - `#[serde(default)]` lets callers leave an argument out.
 /// - `#[entity("accounts", version = 2)]` drops the stored fields that the struct no longer has.
 ///   `#[convert(from = 1)]` on a function `fn(OldState) -> Self` converts the states of that version and earlier ones.

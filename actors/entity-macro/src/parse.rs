@@ -1,5 +1,6 @@
 //! Reads the `impl` of an entity. Each error is at the author's line, and says what to write.
 
+use crate::index::{self, Index};
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote_spanned};
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ pub(crate) struct Entity {
     /// The functions that convert a state, by the last version that they take.
     pub(crate) conversions: BTreeMap<u32, Ident>,
     pub(crate) methods: Vec<Method>,
+    pub(crate) indexes: Vec<Index>,
     /// Of single methods. The others are still generated, so that their callers get no further errors.
     pub(crate) errors: TokenStream,
 }
@@ -53,11 +55,11 @@ pub(crate) struct Argument {
     pub(crate) is_required: bool,
 }
 
-fn require(holds: bool, at: &impl Spanned, message: &str) -> Result<()> {
+pub(crate) fn require(holds: bool, at: &impl Spanned, message: &str) -> Result<()> {
     if holds { Ok(()) } else { Err(Error::new(at.span(), message)) }
 }
 
-fn named<'a>(attributes: &'a [Attribute], name: &'a str) -> impl Iterator<Item = &'a Attribute> {
+pub(crate) fn named<'a>(attributes: &'a [Attribute], name: &'a str) -> impl Iterator<Item = &'a Attribute> {
     attributes.iter().filter(move |attribute| attribute.path().is_ident(name))
 }
 
@@ -82,7 +84,7 @@ fn entity_name(literal: &LitStr) -> Result<String> {
     require(is_free, literal, "the node uses this name; choose another one").map(|()| name)
 }
 
-fn version(input: ParseStream) -> Result<u32> {
+pub(crate) fn version(input: ParseStream) -> Result<u32> {
     input.parse::<Token![=]>()?;
     let literal: LitInt = input.parse()?;
     let version = literal.base10_parse()?;
@@ -93,7 +95,7 @@ fn version(input: ParseStream) -> Result<u32> {
 fn options(input: ParseStream, state: &Type) -> Result<Entity> {
     let unnamed = |_| Error::new(Span::call_site(), "give the entity a name: `#[entity(\"accounts\")]`");
     let name = entity_name(&input.parse().map_err(unnamed)?)?;
-    let (conversions, methods, errors) = Default::default();
+    let (conversions, methods, indexes, errors) = Default::default();
     let (present_name, state) = (name.clone(), state.clone());
     let mut entity = Entity {
         name,
@@ -103,6 +105,7 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         version: 1,
         conversions,
         methods,
+        indexes,
         errors,
     };
 
@@ -132,9 +135,10 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
 
     for item in &block.items {
         let ImplItem::Fn(function) = item else { continue };
-        let added = match named(&function.attrs, "convert").next() {
-            Some(attribute) => add_conversion(attribute, function, &mut entity),
-            None => method(function, &entity).map(|method| entity.methods.extend(method)),
+        let added = match ["convert", "index"].map(|name| named(&function.attrs, name).next()) {
+            [Some(attribute), _] => add_conversion(attribute, function, &mut entity),
+            [_, Some(attribute)] => index::parse(attribute, function).map(|index| entity.indexes.push(index)),
+            _ => method(function, &entity).map(|method| entity.methods.extend(method)),
         };
         entity.errors.extend(added.err().map(Error::into_compile_error));
     }
@@ -234,7 +238,7 @@ fn method(function: &ImplItemFn, entity: &Entity) -> Result<Option<Method>> {
     }))
 }
 
-fn summary(attributes: &[Attribute]) -> Option<String> {
+pub(crate) fn summary(attributes: &[Attribute]) -> Option<String> {
     let line = |attribute: &Attribute| {
         let Expr::Lit(literal) = &attribute.meta.require_name_value().ok()?.value else { return None };
         if let Lit::Str(text) = &literal.lit { Some(text.value()) } else { None }
@@ -243,7 +247,7 @@ fn summary(attributes: &[Attribute]) -> Option<String> {
         .filter(|text| !text.is_empty())
 }
 
-fn permission(route: &Attribute, writes: bool) -> Result<String> {
+pub(crate) fn permission(route: &Attribute, writes: bool) -> Result<String> {
     let mut permission = if writes { "write" } else { "read" }.to_owned();
     if !matches!(route.meta, Meta::Path(_)) {
         let mut given = None;
@@ -282,7 +286,7 @@ fn argument(typed: &PatType, state: &Type) -> Result<Argument> {
 }
 
 /// Checks that a type can be sent, and writes it so that it means the same outside of the `impl`.
-fn owned(kind: TokenStream, state: &Type) -> Result<TokenStream> {
+pub(crate) fn owned(kind: TokenStream, state: &Type) -> Result<TokenStream> {
     let advice = "arguments and replies are sent between nodes: use an owned type such as `String`, or move a helper \
         to another `impl`";
     let checked = |token| match token {
@@ -302,9 +306,9 @@ fn owned(kind: TokenStream, state: &Type) -> Result<TokenStream> {
 pub(crate) fn remove_our_attributes(block: &mut ItemImpl) {
     for item in &mut block.items {
         let ImplItem::Fn(function) = item else { continue };
-        function
-            .attrs
-            .retain(|it| !["route", "convert", "formerly"].iter().any(|ours| it.path().is_ident(ours)));
+        function.attrs.retain(|it| {
+            !["route", "convert", "formerly", "index"].iter().any(|ours| it.path().is_ident(ours))
+        });
         for input in &mut function.sig.inputs {
             if let FnArg::Typed(typed) = input {
                 typed.attrs.retain(|attribute| !attribute.path().is_ident("serde"));

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Earlier releases cannot read a new variant, so the text tells.
 const DIFFERING_RUN: &str = "the method has run again, and differently: ";
+const OF_THE_STORE: &str = "the store cannot be read: ";
 
 /// Why a call has no reply. Only after [`Self::Unknown`] may it have changed anything.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
@@ -42,6 +43,13 @@ impl EntityError {
         Self::Refused("too many calls wait for this key or its group".to_owned())
     }
 
+    /// `outdated` names the members that do not know the rows for `what`.
+    pub(crate) fn before_upgrade(what: &str, outdated: &str) -> Self {
+        Self::Refused(format!(
+            "{what} need a newer release of ringwork on {outdated}; finish the upgrade first"
+        ))
+    }
+
     /// A method has run again, and has not made the same calls to other keys.
     pub(crate) fn differing_run(how: &str) -> Self {
         Self::Failed(format!("{DIFFERING_RUN}{how}"))
@@ -50,6 +58,11 @@ impl EntityError {
     /// Whether no attempt of the call can succeed any more.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, Self::Failed(why) if why.starts_with(DIFFERING_RUN))
+    }
+
+    /// Whether the cause is the node, and not the call or its key.
+    pub(crate) fn is_of_the_store(&self) -> bool {
+        matches!(self, Self::Failed(why) if why.starts_with(OF_THE_STORE))
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {
@@ -68,7 +81,7 @@ impl EntityError {
 
 impl From<StoreError> for EntityError {
     fn from(error: StoreError) -> Self {
-        Self::Failed(format!("the store cannot be read: {error}"))
+        Self::Failed(format!("{OF_THE_STORE}{error}"))
     }
 }
 

@@ -19,7 +19,13 @@ pub use {serde, serde_json};
 
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 pub mod internal {
+    pub use crate::call::client::Entities;
+    pub use crate::call::entity::Index;
+    pub use crate::call::fields::Fields;
+    pub use crate::call::query::{IndexQuery, Indexed, query};
+    pub use crate::error::EntityError;
     pub use crate::service::routes::Registered;
+    pub use crate::service::routes::index::{IndexRoute, TermField};
     pub use ringwork_core::module::entries::decode;
     pub use ringwork_core::wire::WireError;
 }

@@ -36,8 +36,10 @@ pub use ringwork_node::{declare, internal, modules, node, prelude, program, serv
 /// What a program with entities needs, in one import.
 pub mod entities {
     pub use crate::call::client::{Entities, Event, Follower, Key, Request};
+    pub use crate::call::collection::{Log, Map};
     pub use crate::call::context::Context;
     pub use crate::call::entity::{Entity, OwnKey, Recipient, TimerCall};
+    pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
     pub use crate::service::registration::{HostEntities, ServeEntities};
     #[doc(no_inline)]

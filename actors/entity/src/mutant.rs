@@ -36,6 +36,20 @@ pub enum Mutant {
     NeverCampaignWhenIdle,
     /// A method that runs again recognizes its calls to other keys only by their arguments.
     NameInnerCallsByArguments,
+    /// A scan of a collection misses what earlier calls have changed, until that is stored.
+    ScanWithoutWaitingRows,
+    /// The elements that a call has changed are stored although it has returned an `Err`.
+    KeepElementsAfterError,
+    /// A new collection gets the id of a deleted one.
+    ReuseCollectionId,
+    /// A leader whose program lacks an index leaves it marked as complete.
+    KeepRecordOfUnknownIndex,
+    /// Indexes still count as complete after a restore.
+    KeepIndexesInRestore,
+    /// The messages of a call are sent in the order of their ids.
+    SortMessagesById,
+    /// A node that starts does not say that it knows collections, as those of earlier releases.
+    HideCollectionsFeature,
 }
 
 #[cfg(feature = "mutants")]

@@ -1,15 +1,18 @@
 //! Runs entities on a simulated cluster while nodes crash, pause, join, leave and lose their disks, and the network
 //! splits. The same seed gives the same run.
 
+mod upgrade;
+
 use crate::call::client::{Entities, Key};
 use crate::call::entity::Entity;
 use crate::call::protocol::Read;
 use crate::call::trace;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
-use crate::group::operate::{backup, status};
+use crate::group::operate::{backup, indexes, status};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
+use crate::store::jobs::{Queued, StoredJob};
 use crate::store::rows::{self, Address};
 use futures_util::FutureExt;
 use ringwork_cluster::context::entity_hooks::Replicas;
@@ -34,6 +37,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
+use upgrade::Rollout;
+pub use upgrade::simulate_upgrade;
 
 /// A rollback that no other node can witness loses writes. The others concern only modules that merge.
 const OTHER_FAULTS: [&str; 3] = ["unheard-life", "metadata", "handoff-paused"];
@@ -52,6 +57,7 @@ struct Run {
     world: Rc<World>,
     draw: RefCell<Draw>,
     notes: RefCell<BTreeMap<TypeId, Rc<dyn Any>>>,
+    rollout: Option<Rc<Rollout>>,
 }
 
 /// A client of the entity `E`, at one node.
@@ -107,7 +113,7 @@ impl<E: Entity> Client<E> {
         for group in local.caller.groups() {
             let page = backup::read(&local.caller, &id, group, Default::default(), usize::MAX).await?;
             for item in ringwork_cluster::backup::rows::values(page.rows.0).unwrap_or_default() {
-                let backup::Item(row, value) = ringwork_core::wire::from_stored(&item)?;
+                let backup::Item(row, value) = backup::Item::decode(&item)?;
                 rows.insert(row.0, value);
             }
         }
@@ -115,10 +121,14 @@ impl<E: Entity> Client<E> {
         let mut found = Vec::new();
         for (row, value) in &rows {
             let Some(address) = Address::of_row(row) else { continue };
+            let job = match row[0] {
+                rows::JOB => Some(StoredJob::parse(value)?.job),
+                rows::QUEUED => Some(crate::store::disk::parse::<Queued>(value)?.job),
+                _ => None,
+            };
             if *row == address.state() {
                 found.push((address.key().to_owned(), crate::call::state::shown(value)));
-            } else if row[0] == rows::JOB
-                && let crate::group::leader::StoredJob(job) = crate::store::disk::parse(value)?
+            } else if let Some(job) = job
                 && let Some(action) = job.action().filter(|_| !job.is_timer())
                 && let to = Address::new(&action.service, &action.key)?
                 && !rows.contains_key(&to.message_receipt(job.id()))
@@ -250,6 +260,14 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
         return Ok(serde_json::to_string(&group).ok());
     }
 
+    let indexes = indexes::status(&local).await;
+    if let Some(index) = indexes.iter().find(|index| index.built_groups < caller.groups().len()) {
+        return Ok(Some(format!(
+            "the index {} of {} is not built: {:?}",
+            index.name, index.entity, index.obstacle
+        )));
+    }
+
     // A message can cause another one in a group that has been looked at.
     for group in caller.groups().chain(caller.groups()) {
         let read = Read::Keys { prefix: vec![rows::JOB].into(), from: Blob::default(), most: usize::MAX };
@@ -272,6 +290,7 @@ type Step<E> = Rc<dyn Fn(Client<E>) -> Later<()>>;
 
 struct Simulated<E> {
     host: fn(NodeBuilder) -> NodeBuilder,
+    rollout: Option<Rc<Rollout>>,
     step: Option<Step<E>>,
     end: Box<dyn Fn(Cluster<E>) -> Later<()>>,
     /// Set between the start of the clients and the check. It holds the world, which holds this value.
@@ -296,7 +315,10 @@ impl<E: Registered> Service for Hosting<E> {
     }
 
     fn host(&self, builder: NodeBuilder) -> NodeBuilder {
-        (self.0.host)(builder.entity::<E>())
+        match self.0.rollout.as_ref().filter(|rollout| rollout.has_begun.get()) {
+            Some(rollout) => (rollout.host)(builder),
+            None => (self.0.host)(builder.entity::<E>()),
+        }
     }
 
     fn face(&self, _: &Node) -> Later<Rc<dyn ServiceClient>> {
@@ -337,6 +359,7 @@ impl<E: Registered> Clients for Simulated<E> {
             world: world.clone(),
             draw: RefCell::new(world.draw()),
             notes: RefCell::default(),
+            rollout: self.rollout.clone(),
         });
         self.run.replace(Some(run.clone()));
         trace::set(self.is_readable.then(|| world.around.trace.clone()));
@@ -344,7 +367,8 @@ impl<E: Registered> Clients for Simulated<E> {
         let client = |step: &Step<E>| {
             spawn_local(repeat(Cluster(run.clone(), Default::default()), step.clone(), stopped.clone()))
         };
-        self.step.iter().cycle().take(world.plan().clients as usize).map(client).collect()
+        let rollout = self.rollout.clone().map(|rollout| spawn_local(rollout.run(world.clone())));
+        self.step.iter().cycle().take(world.plan().clients as usize).map(client).chain(rollout).collect()
     }
 
     fn check(&self, _: &Rc<World>) -> Later<()> {
@@ -431,6 +455,17 @@ pub fn run_seed<E: Registered>(
     step: impl AsyncFn(Client<E>) + Copy + 'static,
     check: impl AsyncFn(Client<E>) + Copy + 'static,
 ) -> Report {
+    run_with_faults(host, None, seed, is_readable, step, check)
+}
+
+fn run_with_faults<E: Registered, Checked: Entity>(
+    host: fn(NodeBuilder) -> NodeBuilder,
+    rollout: Option<Rc<Rollout>>,
+    seed: u64,
+    is_readable: bool,
+    step: impl AsyncFn(Client<E>) + Copy + 'static,
+    check: impl AsyncFn(Client<Checked>) + Copy + 'static,
+) -> Report {
     let mut plan = Plan { keys: 0, ..Plan::of(seed, |_| E::NAME) };
     plan.faults.retain(|name| !OTHER_FAULTS.contains(name));
     if seed % 6 == 1 {
@@ -440,6 +475,7 @@ pub fn run_seed<E: Registered>(
     }
     let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
         Box::pin(async move {
+            let cluster = Cluster::<Checked>(cluster.0, Default::default());
             advance_clocks(cluster.world());
             cluster.quiet().await;
             let checked = cluster.try_at(cluster.any_node().unwrap_or(1), check).await;
@@ -453,7 +489,8 @@ pub fn run_seed<E: Registered>(
     // Small limits make copies and trimming frequent. Some nodes have several worker threads.
     knobs::shrink(seed.is_multiple_of(2).then_some(seed));
     ringwork_sim::workers::set(if seed % 5 == 4 { 2 } else { 1 }, seed);
-    let report = run(plan, Simulated { host, step: Some(step), end, run: RefCell::default(), is_readable });
+    let report =
+        run(plan, Simulated { host, rollout, step: Some(step), end, run: RefCell::default(), is_readable });
     ringwork_sim::workers::set(1, seed);
     knobs::shrink(None);
     report
@@ -487,5 +524,6 @@ pub fn run_script<E: Registered>(
             }
         })
     });
-    run(plan, Simulated { host, step: None, end, run: RefCell::default(), is_readable: false }).violations
+    run(plan, Simulated { host, rollout: None, step: None, end, run: RefCell::default(), is_readable: false })
+        .violations
 }

@@ -1,7 +1,11 @@
 //! What a Raft group keeps on disk, and which nodes should have it.
 //!
-//! Each module imports only from those before it: [`rows`], [`disk`], [`placement`].
+//! Each module imports only from those before it: [`rows`], [`disk`], [`placement`], [`view`], [`jobs`],
+//! [`indexes`].
 
 pub(crate) mod disk;
+pub(crate) mod indexes;
+pub(crate) mod jobs;
 pub(crate) mod placement;
 pub(crate) mod rows;
+pub(crate) mod view;

@@ -16,6 +16,8 @@ pub enum Protocol {
     Nats,
     /// gRPC, as etcd's own client speaks it.
     Etcd,
+    /// With one prepared statement for each connection.
+    Postgres,
 }
 
 /// What is asked.
@@ -30,6 +32,14 @@ pub enum Work {
     /// Replaces the text of an entity.
     Call,
     CallOneKey,
+    /// The same, with an index over the text.
+    IndexedCall,
+    /// Reads 50 entries of that index.
+    IndexPage,
+    /// Calls this key and method of an entity with collections.
+    List(&'static str, &'static str),
+    /// Has one entity send a message to another.
+    Transfer,
 }
 
 /// One connection.
@@ -52,6 +62,12 @@ fn protobuf_field(output: &mut Vec<u8>, number: u8, bytes: &[u8]) {
 fn redis_command(output: &mut Vec<u8>, words: &[&str]) -> io::Result<()> {
     write!(output, "*{}\r\n", words.len())?;
     words.iter().try_for_each(|word| write!(output, "${}\r\n{word}\r\n", word.len()))
+}
+
+/// The first message of a connection has no kind.
+fn postgres_message(output: &mut Vec<u8>, kind: &[u8], parts: &[&[u8]]) {
+    let body = parts.concat();
+    output.extend(kind.iter().chain(&(body.len() as u32 + 4).to_be_bytes()).chain(&body));
 }
 
 /// Kinds of HTTP/2 frames, and flags.
@@ -88,7 +104,50 @@ impl Client {
             http2_frame(&mut client.output, SETTINGS, 0, 0, &[]);
             http2_frame(&mut client.output, WINDOW_UPDATE, 0, 0, &(1u32 << 30).to_be_bytes());
         }
+        if protocol == Protocol::Postgres {
+            postgres_message(&mut client.output, b"", &[&[0, 3, 0, 0], b"user\0postgres\0\0"]);
+            client.postgres_answer().await?;
+        }
         Ok(client)
+    }
+
+    async fn postgres_answer(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        loop {
+            let (kind, bytes) = (self.stream.read_u8().await?, self.stream.read_u32().await?);
+            self.body(bytes as usize - 4).await?;
+            self.must(kind != b'E' && self.input != b"UPDATE 0\0")?;
+            if kind == b'Z' {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn postgres(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        if std::mem::replace(&mut self.inbox.1, 1) == 0 {
+            let two_texts = [0, 2, 0, 0, 0, 25, 0, 0, 0, 25];
+            postgres_message(
+                &mut self.output,
+                b"P",
+                &[b"s\0", super::postgres::statement(work).as_bytes(), &[0], &two_texts],
+            );
+        }
+        for (key, value) in entries {
+            let [key, value] =
+                [key, value].map(|text| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat());
+            postgres_message(&mut self.output, b"B", &[b"\0s\0", &[0, 0, 0, 2], &key, &value, &[0, 0]]);
+            postgres_message(&mut self.output, b"E", &[&[0; 5]]);
+            postgres_message(&mut self.output, b"S", &[]);
+            self.postgres_answer().await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one request over HTTP, which must succeed.
+    pub async fn post(&mut self, path: &str, body: &str) -> io::Result<()> {
+        self.http_request(format_args!("POST {path}"), body)?;
+        self.flush().await?;
+        self.http_answer().await
     }
 
     async fn flush(&mut self) -> io::Result<()> {
@@ -123,12 +182,13 @@ impl Client {
             Protocol::HttpBatch => self.http_batch(entries).await,
             Protocol::Protobuf => self.protobuf(work, entries).await,
             Protocol::Etcd => self.etcd(entries).await,
+            Protocol::Postgres => self.postgres(work, entries).await,
             Protocol::Redis => self.redis(work, entries).await,
             Protocol::Nats => {
                 let subject = |key| match work {
                     Work::Append => format!("chat.{key}"),
-                    Work::Put | Work::Call | Work::CallOneKey => format!("kv.{key}"),
                     Work::Page | Work::Get => format!("$JS.API.DIRECT.GET.kv.kv.{key}"),
+                    _ => format!("kv.{key}"),
                 };
                 let payload = |value| if work == Work::Get { "" } else { value };
                 self.nats(entries.iter().map(|(key, value)| (subject(key), payload(value)))).await
@@ -157,14 +217,22 @@ impl Client {
 
     async fn http(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
         for (key, value) in entries {
+            let text = || format!(r#"{{"text":"{value}"}}"#);
             match work {
-                Work::Append => {
-                    let body = format!(r#"{{"text":"{value}"}}"#);
-                    self.http_request(format_args!("POST /chat/users/{key}/messages"), &body)
+                Work::Append => self.http_request(format_args!("POST /chat/users/{key}/messages"), &text()),
+                Work::Call | Work::CallOneKey => {
+                    self.http_request(format_args!("POST /probes/{key}/put"), &text())
                 }
-                Work::Call | Work::CallOneKey => self.http_request(
-                    format_args!("POST /probes/{key}/put"),
-                    &format!(r#"{{"text":"{value}"}}"#),
+                Work::IndexedCall => self.http_request(format_args!("POST /notes/{key}/put"), &text()),
+                Work::IndexPage => {
+                    self.http_request(format_args!("GET /notes/by_start?limit=50&from={value:.16}"), "")
+                }
+                Work::List(key, method) => {
+                    self.http_request(format_args!("POST /lists/{key}/{method}"), &text())
+                }
+                Work::Transfer => self.http_request(
+                    format_args!("POST /accounts/sender/transfer"),
+                    r#"{"to":"receiver","cents":1}"#,
                 ),
                 Work::Page => self.http_request(format_args!("GET /chat/users/{key}/messages?limit=20"), ""),
                 Work::Put => self.http_request(format_args!("PUT /buckets/b/keys/{key}"), value),
@@ -223,10 +291,8 @@ impl Client {
             match work {
                 Work::Append => redis_command(&mut self.output, &["XADD", &log, "*", "text", value]),
                 Work::Page => redis_command(&mut self.output, &["XRANGE", &log, "-", "+", "COUNT", "20"]),
-                Work::Put | Work::Call | Work::CallOneKey => {
-                    redis_command(&mut self.output, &["SET", key, value])
-                }
                 Work::Get => redis_command(&mut self.output, &["GET", key]),
+                _ => redis_command(&mut self.output, &["SET", key, value]),
             }?;
         }
         // One wait for a second copy covers all writes before it.

@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{compare, middle, servers};
+use super::{collections, compare, middle, servers};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,6 +11,7 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
+pub const PARTS: [&str; 5] = ["calls", "collections", "ten-million", "before", "idle"];
 const ENTITY_BYTES: usize = 1024;
 const IDLE_KEYS: [u64; 2] = [100_000, 1_000_000];
 /// Until then the receipts of the last calls are removed, and the store merges its files.
@@ -18,10 +19,19 @@ const IDLE_AFTER: Duration = Duration::from_secs(180);
 /// Leaders move back to a node that has restarted within this time.
 const CALM: Duration = Duration::from_secs(5);
 
-fn load<'a>(servers: impl Iterator<Item = &'a Process>, protocol: Protocol, work: Work) -> Load<'a> {
+pub fn load<'a>(servers: impl Iterator<Item = &'a Process>, protocol: Protocol, work: Work) -> Load<'a> {
     let servers = Vec::from_iter(servers);
     let addresses = servers.iter().map(|server| server.http).collect();
     Load { servers, addresses, protocol, work, depth: 1, per_second: None }
+}
+
+/// The rounds of each load. Each round begins with another one.
+pub async fn in_turn<const N: usize>(suite: &Suite, loads: &[Load<'_>; N]) -> Outcome<[Vec<Measured>; N]> {
+    let mut rounds = [const { Vec::new() }; N];
+    for turn in (0..suite.rounds as usize).flat_map(|round| (round..round + N).map(|turn| turn % N)) {
+        rounds[turn].push(loads[turn].measure().await?);
+    }
+    Ok(rounds)
 }
 
 async fn costs(suite: &Suite, ours: &Cluster<'_>, table: &mut Table) -> Outcome {
@@ -38,10 +48,7 @@ async fn costs(suite: &Suite, ours: &Cluster<'_>, table: &mut Table) -> Outcome 
         load.fill(1).await?;
     }
 
-    let mut rounds: [Vec<Measured>; 4] = Default::default();
-    for turn in (0..suite.rounds as usize).flat_map(|round| (round..round + 4).map(|turn| turn % 4)) {
-        rounds[turn].push(loads[turn].measure().await?);
-    }
+    let rounds = in_turn(suite, &loads).await?;
     compare(table, "a call, against etcd's put", 1.0, &rounds[0], &rounds[1]);
     compare(table, "a call, against kv's put", 2.5, &rounds[0], &rounds[2]);
     for (what, rounds) in
@@ -102,10 +109,11 @@ async fn idle(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome 
     Ok(())
 }
 
-/// `ledger` is the program of tests/entities. `only` may have `calls` or `idle`.
+/// `ledger` is the program of tests/entities. `before` is another build of it.
 pub async fn measure(
     suite: &Suite,
     ledger: std::path::PathBuf,
+    before: Option<std::path::PathBuf>,
     only: &[String],
     table: &mut Table,
 ) -> Outcome {
@@ -126,6 +134,19 @@ pub async fn measure(
                 "none has failed",
             );
         }
+    }
+    match before {
+        Some(ringwork) => {
+            collections::beside_build(suite, [&programs, &Programs { ringwork, ..programs.clone() }], table)
+                .await?
+        }
+        None if only.iter().any(|only| only == "before") => {
+            return Err("name another build with --before".into());
+        }
+        None => {}
+    }
+    if is_wanted("collections") || is_wanted("ten-million") {
+        collections::sizes(suite, &programs, is_wanted("ten-million"), table).await?;
     }
     if is_wanted("idle") { idle(suite, &programs, table).await } else { Ok(()) }
 }

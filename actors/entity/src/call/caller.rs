@@ -2,12 +2,12 @@
 //! and when its outcome is unknown: as soon as one attempt may have been carried out.
 
 use crate::call::protocol::{
-    Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, Task,
+    Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, TOO_OLD, Task,
 };
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
-use crate::store::placement::{self, GROUPS_MAX};
+use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_MAX};
 use crate::store::rows::Address;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::gossip::detector::Availability;
@@ -93,6 +93,23 @@ impl Caller {
         Vec::from_iter(nodes.iter().map(|node| self.node.name_of(*node))).join(", ")
     }
 
+    /// The error names the members that lack [`COLLECTIONS_FEATURE`]. One that has not said anything yet does not
+    /// count, or each join would switch the feature off for a moment.
+    pub(crate) fn upgrade(&self) -> Result<(), String> {
+        if self.node.metadata.is_active(COLLECTIONS_FEATURE) {
+            return Ok(());
+        }
+        let (metadata, mut outdated) = (self.node.metadata.current(), self.members());
+        outdated.retain(|node| {
+            metadata.said(*node).is_some_and(|said| !said.features.contains(COLLECTIONS_FEATURE))
+        });
+        if outdated.is_empty() { Ok(()) } else { Err(self.names(&outdated)) }
+    }
+
+    pub(crate) fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
+        self.upgrade().map_err(|outdated| EntityError::before_upgrade(what, &outdated))
+    }
+
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         node == self.node.id
             || self.node.ring.load().availability(node) != Availability::Down
@@ -156,6 +173,12 @@ impl Caller {
 
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
         self.search(group).route.map(|route| route.leader)
+    }
+
+    /// The leader, and the node through which it is reached.
+    pub(crate) fn known_route(&self, group: GroupId) -> Option<(NodeId, NodeId)> {
+        let Route { leader, informant, .. } = self.search(group).route?;
+        Some((leader, if self.reaches(leader) { leader } else { informant }))
     }
 
     fn without_majority(&self, group: GroupId, missing: &[NodeId]) -> String {
@@ -282,9 +305,7 @@ impl Caller {
                     *id = CallId::of(self.node.stamp_above(horizon.time()));
                 }
                 (Err(Fault::ReceiptExpired(_)), _) => {
-                    break EntityError::Failed(
-                        "it is too old to tell whether it has been delivered".to_owned(),
-                    );
+                    break EntityError::Failed(TOO_OLD.to_owned());
                 }
                 (Err(fault @ (Fault::NotLeader | Fault::NoAnswer)), _) => {
                     may_be_done |= writes && matches!(fault, Fault::NoAnswer);

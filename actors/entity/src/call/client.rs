@@ -32,7 +32,7 @@ type Once = (String, Option<serde_json::Value>);
 /// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
 pub struct Entities<E> {
     pub(crate) caller: Arc<Caller>,
-    origin: Option<Arc<Origin>>,
+    pub(crate) origin: Option<Arc<Origin>>,
     entity: PhantomData<fn() -> E>,
 }
 
@@ -172,6 +172,15 @@ fn hide_times(value: &mut serde_json::Value, run_ms: &RangeInclusive<u64>) -> bo
     }
 }
 
+pub(crate) fn check_deadline(within: Duration) -> Result<(), EntityError> {
+    if within > WITHIN_MAX {
+        return Err(EntityError::Wrong(format!(
+            "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
+        )));
+    }
+    Ok(())
+}
+
 /// A reply, and the place of its call among those of its method.
 type Sent = (Blob, Option<usize>);
 
@@ -183,11 +192,7 @@ fn send(
     within: Duration,
 ) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
-        if within > WITHIN_MAX {
-            return Err(EntityError::Wrong(format!(
-                "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
-            )));
-        }
+        check_deadline(within)?;
         let group = caller.group_of(&call.address);
         match (once, origin, &call.identity) {
             (Some((name, written)), _, Identity::Call(_)) => {

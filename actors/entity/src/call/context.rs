@@ -7,6 +7,7 @@ use crate::call::entity::{Entity, TimerCall};
 use crate::call::inner_calls::Origin;
 use crate::call::protocol::Call;
 use crate::error::EntityError;
+use crate::store::jobs::Beat;
 use crate::store::rows::KEY_BYTES_MAX;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{Effect, Job, Outgoing, Starter};
@@ -21,15 +22,26 @@ const EVENT_BYTES_MAX: usize = 64 * 1024;
 /// For the events, timers, messages and effects of one call together.
 const EFFECTS_MAX: usize = 1000;
 const EFFECTS_BYTES_MAX: usize = 4 * 1024 * 1024;
+const PERIOD_MIN: Duration = Duration::from_millis(10);
 
 /// The shared values of one thread, by their types.
 pub(crate) type SharedValues = Rc<BTreeMap<TypeId, Rc<dyn Any>>>;
+
+/// When a job runs, apart from its time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Schedule {
+    Independent,
+    /// After the earlier messages to its key. Later ones may pass it if it keeps failing, unless it is strict.
+    Ordered,
+    Strict,
+    Repeating(Beat),
+}
 
 #[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) events: Vec<String>,
     /// A timer that is done has been cancelled.
-    pub(crate) jobs: Vec<Job>,
+    pub(crate) jobs: Vec<(Job, Schedule)>,
     pub(crate) deletes: bool,
 }
 
@@ -40,7 +52,8 @@ pub struct Context {
     key: String,
     user: Option<String>,
     now_ms: u64,
-    starter: Starter,
+    pub(crate) missed_beats: u64,
+    pub(crate) starter: Starter,
     caller: Option<Arc<Caller>>,
     origin: Option<Arc<Origin>>,
     shared: SharedValues,
@@ -66,6 +79,7 @@ impl Context {
             key: key.to_owned(),
             user: None,
             now_ms,
+            missed_beats: 0,
             starter: Starter::new(id, now_ms),
             caller: None,
             origin: None,
@@ -93,6 +107,11 @@ impl Context {
     /// When the call began, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// In the call of a repeating timer: the further beats that are over, and get no call of their own. Otherwise 0.
+    pub fn missed_beats(&self) -> u64 {
+        self.missed_beats
     }
 
     /// The shared value or the settings of this type. It panics if the program has registered none.
@@ -126,12 +145,12 @@ impl Context {
         admitted.map_err(|error| _ = self.error.get_or_insert(error)).ok()
     }
 
-    fn add_job(&mut self, job: Result<Job, String>) {
+    fn add_job(&mut self, job: Result<Job, String>, schedule: Schedule) {
         let job = self.admit(job.map_err(EntityError::Wrong).and_then(|job| {
             let (key_bytes, bytes) =
                 job.action().map_or((0, 0), |action| (action.key.len(), action.body.len()));
             EntityError::limit("bytes in a key", key_bytes, KEY_BYTES_MAX)?;
-            Ok((job, bytes))
+            Ok(((job, schedule), bytes))
         }));
         self.effects.jobs.extend(job);
     }
@@ -149,36 +168,82 @@ impl Context {
         self.effects.events.extend(json);
     }
 
-    /// Sends a message: see [`Entity::to`]. At an entity it takes effect exactly once.
+    /// Sends a message: see [`Entity::to`]. At an entity it takes effect exactly once, after the earlier ones from this
+    /// key to that one. If it still fails after 15 seconds, later ones pass it, and it is tried again by itself.
     pub fn send(&mut self, message: Outgoing) {
+        self.add_message(message, Schedule::Ordered);
+    }
+
+    /// Like [`Self::send`], but later messages wait until it succeeds, or an operator drops it. Only for entities.
+    pub fn send_strict(&mut self, message: Outgoing) {
+        self.add_message(message, Schedule::Strict);
+    }
+
+    /// Like [`Self::send`], but it waits for no other message, and none waits for it.
+    pub fn send_unordered(&mut self, message: Outgoing) {
+        self.add_message(message, Schedule::Independent);
+    }
+
+    fn add_message(&mut self, message: Outgoing, schedule: Schedule) {
         let job = self.starter.message(self.key.as_bytes(), message);
-        self.add_job(job);
+        self.add_job(job, schedule);
     }
 
     /// Starts work outside the cluster. It happens at least once.
     pub fn start(&mut self, effect: impl Effect) {
         match check_nesting(&effect) {
-            Ok(()) => self.send(Outgoing::effect(&effect)),
+            Ok(()) => self.send_unordered(Outgoing::effect(&effect)),
             Err(error) => _ = self.error.get_or_insert(error),
         }
     }
 
     /// Makes a call to this key after the delay, exactly once: see [`Entity::later`]. It replaces a timer of this name.
     pub fn set_timer(&mut self, name: &str, delay: Duration, call: TimerCall) {
-        self.change_timer(name, Some((delay, call.0)));
+        self.change_timer(name, Some((delay, call.0)), Schedule::Independent);
+    }
+
+    /// Like [`Self::set_timer`], at a time in milliseconds since 1970. If that is over, it fires at once.
+    pub fn set_timer_at(&mut self, name: &str, at_ms: u64, call: TimerCall) {
+        self.set_timer(name, Duration::from_millis(at_ms.saturating_sub(self.now_ms)), call);
+    }
+
+    /// Sets a timer that fires after each period from now on, until it is replaced or cancelled. A late call does not
+    /// move the later ones. See also [`Self::missed_beats`].
+    pub fn set_interval(&mut self, name: &str, period: Duration, call: TimerCall) {
+        let first_ms = self.now_ms.saturating_add(period.as_millis().try_into().unwrap_or(u64::MAX));
+        self.set_interval_at(name, first_ms, period, call);
+    }
+
+    /// Like [`Self::set_interval`], with the time of the first beat in milliseconds since 1970.
+    pub fn set_interval_at(&mut self, name: &str, first_ms: u64, period: Duration, call: TimerCall) {
+        let period_ms = period.as_millis() as u64;
+        if period < PERIOD_MIN || Duration::from_millis(period_ms) != period {
+            let why =
+                format!("a period of {period:?}: whole milliseconds from {PERIOD_MIN:?} on are allowed");
+            self.error.get_or_insert(EntityError::Wrong(why));
+            return;
+        }
+
+        let delay = Duration::from_millis(first_ms.saturating_sub(self.now_ms));
+        self.change_timer(
+            name,
+            Some((delay, call.0)),
+            Schedule::Repeating(Beat { due_ms: first_ms, period_ms }),
+        );
     }
 
     /// Removes a timer, if there is one of this name.
     pub fn cancel_timer(&mut self, name: &str) {
-        self.change_timer(name, None);
+        self.change_timer(name, None, Schedule::Independent);
     }
 
-    fn change_timer(&mut self, name: &str, set: Option<(Duration, Outgoing)>) {
+    fn change_timer(&mut self, name: &str, set: Option<(Duration, Outgoing)>, schedule: Schedule) {
         let name = Starter::timer_name(self.key.as_bytes(), name);
-        self.add_job(name.and_then(|name| self.starter.timer(name, self.starter.id(), set)));
+        self.add_job(name.and_then(|name| self.starter.timer(name, self.starter.id(), set)), schedule);
     }
 
-    /// Deletes the state and all timers of this key when the call ends. The next call begins with the default.
+    /// Deletes the state, the collections and all timers of this key when the call ends.
+    /// The next call begins with the default.
     pub fn delete(&mut self) {
         self.effects.deletes = true;
     }
@@ -202,18 +267,32 @@ impl Context {
         Self { user: Some(user.to_owned()), ..self }
     }
 
+    /// Sets what [`Self::missed_beats`] returns.
+    pub fn with_missed_beats(self, missed_beats: u64) -> Self {
+        Self { missed_beats, ..self }
+    }
+
     /// What the methods have asked for, one line each, such as `send accounts/bob deposit {"cents":5}`. Events come
     /// first.
     pub fn recorded(&self) -> Vec<String> {
-        let job = |job: &Job| {
+        let job = |(job, schedule): &(Job, Schedule)| {
             let timer = job.name().timer();
             let Some(action) = job.action() else { return format!("cancel {}", timer.unwrap_or_default()) };
             let call = format!("{} {}", action.name, crate::call::state::shown(&action.body));
             let delay = Duration::from_millis(job.due_ms().unwrap_or(u64::MAX) - self.now_ms);
-            match timer {
-                Some(timer) => format!("timer {timer} in {delay:?} {call}"),
-                None if action.service.is_empty() => format!("start {call}"),
-                None => format!("send {}/{} {call}", action.service, String::from_utf8_lossy(&action.key)),
+            let receiver = format!("{}/{}", action.service, String::from_utf8_lossy(&action.key));
+            match (timer, schedule) {
+                (Some(timer), Schedule::Repeating(beat)) => {
+                    format!(
+                        "timer {timer} in {delay:?} every {:?} {call}",
+                        Duration::from_millis(beat.period_ms)
+                    )
+                }
+                (Some(timer), _) => format!("timer {timer} in {delay:?} {call}"),
+                _ if action.service.is_empty() => format!("start {call}"),
+                (_, Schedule::Strict) => format!("send_strict {receiver} {call}"),
+                (_, Schedule::Independent) => format!("send_unordered {receiver} {call}"),
+                _ => format!("send {receiver} {call}"),
             }
         };
 

@@ -1,11 +1,18 @@
 //! The traits that `#[entity]` implements.
 
+use crate::call::fields::storable;
+use crate::error::EntityError;
+use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
+use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::WireError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+
+const TERMS_MAX: usize = 100;
 
 /// What can be an argument or a reply.
 #[diagnostic::on_unimplemented(
@@ -41,6 +48,10 @@ pub trait Entity: Sized + 'static {
     #[doc(hidden)]
     const VERSION: u32 = 1;
 
+    /// Its methods with `#[index]`.
+    #[doc(hidden)]
+    const INDEXES: &'static [Index] = &[];
+
     /// The same type. A bound on it gives one error for a missing derive, where a bound on `Self` gives many.
     #[doc(hidden)]
     type State: State;
@@ -58,6 +69,13 @@ pub trait Entity: Sized + 'static {
         None
     }
 
+    /// Calls [`Index::add_terms`] for each index.
+    #[doc(hidden)]
+    fn add_terms(state: &Self::State, terms: &mut Vec<Vec<u8>>) -> Result<(), EntityError> {
+        let _ = (state, terms);
+        Ok(())
+    }
+
     /// Makes a message to a key, as in `context.send(Account::to("bob").deposit(500))`.
     fn to(key: impl AsRef<str>) -> Self::Client<Recipient> {
         Self::client(Recipient(key.as_ref().to_owned()))
@@ -66,6 +84,57 @@ pub trait Entity: Sized + 'static {
     /// Makes the call of a timer, as in `context.set_timer("close", delay, Self::later().close())`.
     fn later() -> Self::Client<OwnKey> {
         Self::client(OwnKey(()))
+    }
+}
+
+/// A method with `#[index]`, without its types.
+#[derive(Clone, Copy)]
+pub struct Index {
+    pub(crate) name: &'static str,
+    definition: &'static str,
+}
+
+impl Index {
+    /// `definition` has all that is known to change its terms: its version, the entity's last conversion, and the type.
+    pub const fn new(name: &'static str, definition: &'static str) -> Self {
+        Self { name, definition }
+    }
+
+    fn definition(self) -> u32 {
+        xxhash_rust::xxh3::xxh3_64(self.definition.as_bytes()) as u32
+    }
+
+    pub(crate) fn id(self) -> IndexId {
+        IndexId { name: self.name.to_owned(), definition: self.definition() }
+    }
+
+    pub(crate) fn label(self) -> Vec<u8> {
+        indexes::label(self.name, self.definition())
+    }
+
+    /// Adds what the method has returned to the terms of its key.
+    pub fn add_terms<T: Ordered>(
+        self,
+        found: impl IntoIterator<Item = T>,
+        terms: &mut Vec<Vec<u8>>,
+    ) -> Result<(), EntityError> {
+        self.add_encoded(&mut found.into_iter().map(|term| storable(&term)), terms)
+    }
+
+    fn add_encoded(
+        self,
+        found: &mut dyn Iterator<Item = Vec<u8>>,
+        terms: &mut Vec<Vec<u8>>,
+    ) -> Result<(), EntityError> {
+        let found = BTreeSet::from_iter(found);
+        let longest = found.iter().map(Vec::len).max().unwrap_or(0);
+        EntityError::limit("terms of one key", found.len(), TERMS_MAX)
+            .and_then(|()| EntityError::limit("bytes in a term", longest, KEY_BYTES_MAX))
+            .map_err(|error| EntityError::Wrong(format!("the index {} has {error}", self.name)))?;
+
+        let label = self.label();
+        terms.extend(found.iter().map(|term| [&label[..], term].concat()));
+        Ok(())
     }
 }
 

@@ -1,16 +1,22 @@
 //! Runs a method on bytes. Each call decodes the state anew, so an error or a panic leaves nothing to undo.
 
+use crate::call::collection::scope::{Access, Collected, Pass};
 use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
-use crate::call::entity::{Entity, Message};
-use crate::call::state;
+use crate::call::entity::{Entity, Index, Message};
+use crate::call::{collection, inspect, state};
 use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::indexes::Terms;
+use crate::store::jobs::Beat;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::entries::decode;
 use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
 use std::panic::AssertUnwindSafe;
+use std::rc::Rc;
 
 const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -36,7 +42,20 @@ pub(crate) struct Outcome {
     pub(crate) is_error: bool,
     /// `None` if it is unchanged.
     pub(crate) state: Option<Vec<u8>>,
+    pub(crate) terms: Terms,
+    /// `None` if the key has no collections, before or after the call.
+    pub(crate) collected: Option<Box<Collected>>,
     pub(crate) effects: Effects,
+    /// For the call of a repeating timer.
+    pub(crate) next_beat: Option<Beat>,
+}
+
+/// What a method runs on.
+pub(crate) struct Input {
+    pub(crate) stored: Option<Bytes>,
+    pub(crate) arguments: Blob,
+    pub(crate) context: Context,
+    pub(crate) access: Rc<Access>,
 }
 
 type Running = LocalBoxFuture<'static, Result<Outcome, EntityError>>;
@@ -47,7 +66,7 @@ pub struct Method {
     pub(crate) name: &'static str,
     pub(crate) writes: bool,
     pub(crate) is_async: bool,
-    begin: fn(Option<Bytes>, Blob, Context) -> Running,
+    begin: fn(Input) -> Running,
 }
 
 /// An entity without its types.
@@ -57,7 +76,10 @@ pub(crate) struct Kind {
     pub(crate) present_name: &'static str,
     pub(crate) version: u32,
     pub(crate) methods: &'static [Method],
+    pub(crate) indexes: &'static [Index],
     pub(crate) set: Method,
+    pub(crate) elements: Method,
+    pub(crate) terms: Method,
 }
 
 /// Operators write this before the present name of a renamed entity to reach keys that are stored under that name.
@@ -66,11 +88,13 @@ pub(crate) const HIDDEN: &str = "hidden:";
 /// The names of the calls of operators. No method can have them.
 pub(crate) const SET: &str = "\0set";
 pub(crate) const DELETE: &str = "\0delete";
+pub(crate) const ELEMENTS: &str = "\0elements";
+const TERMS: &str = "\0index";
 
 impl Method {
     /// Deletes a key of any entity, without reading its state.
     pub(crate) const DELETE: Self = {
-        let begin = |_, _, _| -> Running {
+        let begin = |_| -> Running {
             let effects = Effects { deletes: true, ..Effects::default() };
             Box::pin(async { Ok(Outcome { effects, ..Outcome::default() }) })
         };
@@ -79,37 +103,85 @@ impl Method {
 
     /// Replaces the state of a key by the JSON that it gets, without reading the old one.
     pub(crate) const fn set<E: Entity>() -> Self {
-        let begin = |_, json: Blob, _| -> Running {
+        let begin = |Input { stored, arguments, access, .. }| -> Running {
             Box::pin(async move {
-                let state = state::after_call(&state::given::<E::State>(&json)?, &[], None)?;
-                Ok(Outcome {
-                    state: state.map(|it| state::with_version(E::VERSION, it)),
-                    ..Outcome::default()
-                })
+                let json = inspect::with_present_handles(&arguments, &stored.unwrap_or_default())?;
+                let pass = access.enter(Pass::Read);
+                let given = state::given::<E::State>(&json)?;
+                drop(pass);
+                changed::<E>(&given, &[], None, &access)
             })
         };
         Self { name: SET, writes: true, is_async: false, begin }
     }
 
+    /// Shows a page of a collection as JSON, without decoding the state.
+    pub(crate) const ELEMENTS: Self = {
+        let begin = |Input { stored, arguments, access, .. }| -> Running {
+            Box::pin(async move {
+                let page = inspect::page(&access, &stored.unwrap_or_default(), codec::decode(&arguments)?)?;
+                Ok(Outcome {
+                    reply: serde_json::json!(page).to_string().into_bytes().into(),
+                    ..Outcome::default()
+                })
+            })
+        };
+        Self { name: ELEMENTS, writes: false, is_async: false, begin }
+    };
+
+    /// The same, with the keys of a map in their type if the state can be read.
+    pub(crate) const fn elements<E: Entity>() -> Self {
+        let begin = |input: Input| -> Running {
+            Box::pin(async move {
+                let _ = read::<E>(input.stored.as_deref(), &input.access);
+                (Self::ELEMENTS.begin)(input).await
+            })
+        };
+        Self { begin, ..Self::ELEMENTS }
+    }
+
+    /// Only finds the terms of a key.
+    pub(crate) const fn terms<E: Entity>() -> Self {
+        let begin = |Input { stored, access, .. }| -> Running {
+            Box::pin(async move {
+                let Some(stored) = stored else { return Ok(Outcome::default()) };
+                Ok(Outcome {
+                    terms: terms_of::<E>(&read::<E>(Some(&stored), &access)?.0)?,
+                    ..Outcome::default()
+                })
+            })
+        };
+        Self { name: TERMS, writes: false, is_async: false, begin }
+    }
+
     /// The method of a message.
     pub const fn of<M: Handle>() -> Self {
-        let begin =
-            |stored, arguments, context| -> Running { Box::pin(run::<M>(stored, arguments, context)) };
+        let begin = |input| -> Running { Box::pin(run::<M>(input)) };
         Self { name: M::NAME, writes: M::WRITES, is_async: M::IS_ASYNC, begin }
     }
 
-    pub(crate) async fn run(
-        self,
-        stored: Option<Bytes>,
-        arguments: Blob,
-        context: Context,
-    ) -> Result<Outcome, EntityError> {
-        AssertUnwindSafe((self.begin)(stored, arguments, context)).catch_unwind().await.unwrap_or_else(
-            |panic| {
+    pub(crate) fn run(self, input: Input) -> impl Future<Output = Result<Outcome, EntityError>> {
+        let access = input.access.clone();
+        let had_collections = self.writes
+            && input.stored.as_ref().is_some_and(|it| collection::Handle::find_in(it).next().is_some());
+
+        AssertUnwindSafe((self.begin)(input)).catch_unwind().map(move |ended| {
+            if let Some(failure) = access.take_failure() {
+                return Err(failure);
+            }
+            let mut outcome = ended.map_err(|panic| {
                 let text = ringwork_http::front::problem::quoted(panic_text(&*panic));
-                Err(EntityError::Failed(format!("the method {} has panicked: {text}", self.name)))
-            },
-        )
+                EntityError::Failed(format!(
+                    "the method {} has panicked: {text}",
+                    self.name.trim_start_matches('\0')
+                ))
+            })??;
+
+            let collected = access.collected.take();
+            outcome.collected =
+                (had_collections || !collected.created.is_empty()).then(|| Box::new(collected));
+            Ok(outcome)
+        })
     }
 }
 
@@ -117,27 +189,59 @@ pub(crate) fn panic_text(panic: &dyn std::any::Any) -> &str {
     panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied()).unwrap_or_default()
 }
 
-async fn run<M: Handle>(
-    stored: Option<Bytes>,
-    arguments: Blob,
-    mut context: Context,
+fn read<'a, E: Entity>(
+    stored: Option<&'a [u8]>,
+    access: &Rc<Access>,
+) -> Result<(E::State, Option<&'a [u8]>), EntityError> {
+    let _pass = access.enter(Pass::Read);
+    state::read::<E>(stored, access.address.key())
+}
+
+fn terms_of<E: Entity>(entity: &E::State) -> Result<Terms, EntityError> {
+    let mut terms = Vec::new();
+    E::add_terms(entity, &mut terms)?;
+    Ok(Terms::of(terms))
+}
+
+/// The outcome with this state. The terms come first, because the encoding takes the changes out of the collections.
+fn changed<E: Entity>(
+    entity: &E::State,
+    before: &[u8],
+    stored: Option<&[u8]>,
+    access: &Rc<Access>,
 ) -> Result<Outcome, EntityError> {
-    let message: M = decode(&arguments).map_err(|error| {
+    let terms = terms_of::<E>(entity)?;
+    let _pass = access.enter(Pass::Write);
+    let state =
+        state::after_call(entity, before, stored)?.map(|after| state::with_version(E::VERSION, after));
+    Ok(Outcome { state, terms, ..Outcome::default() })
+}
+
+async fn run<M: Handle>(mut input: Input) -> Result<Outcome, EntityError> {
+    let message: M = decode(&input.arguments).map_err(|error| {
         EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
     })?;
-    let (mut entity, stored) = state::read::<M::Entity>(stored.as_deref(), context.key())?;
-    let before =
-        stored.filter(|_| M::WRITES).map(|stored| state::before_call(&entity, stored)).transpose()?;
+    let (mut entity, stored) = read::<M::Entity>(input.stored.as_deref(), &input.access)?;
+    let before = stored.filter(|_| M::WRITES).map_or(Ok(Vec::new()), |stored| {
+        let _pass = input.access.enter(Pass::Compare);
+        state::before_call(&entity, stored)
+    })?;
 
-    let reply = message.handle(&mut entity, &mut context).await;
-    let mut outcome =
-        Outcome { reply: encode(&reply)?.into(), is_error: M::is_error(&reply), ..Outcome::default() };
-    EntityError::limit("bytes in a reply", outcome.reply.len(), REPLY_BYTES_MAX)?;
+    let reply = message.handle(&mut entity, &mut input.context).await;
+    let (is_error, reply) = (M::is_error(&reply), Blob::from(encode(&reply)?));
+    EntityError::limit("bytes in a reply", reply.len(), REPLY_BYTES_MAX)?;
 
-    if M::WRITES && !outcome.is_error {
-        outcome.effects = context.finish()?;
-        let after = state::after_call(&entity, &before.unwrap_or_default(), stored)?;
-        outcome.state = after.map(|after| state::with_version(M::Entity::VERSION, after));
+    if is_error && planted(Mutant::KeepElementsAfterError) {
+        changed::<M::Entity>(&entity, &before, stored, &input.access)?;
     }
-    Ok(outcome)
+    if !M::WRITES || is_error {
+        return Ok(Outcome { reply, is_error, ..Outcome::default() });
+    }
+
+    let effects = input.context.finish()?;
+    let outcome = match effects.deletes {
+        true => Outcome::default(),
+        false => changed::<M::Entity>(&entity, &before, stored, &input.access)?,
+    };
+    Ok(Outcome { reply, effects, ..outcome })
 }

@@ -3,6 +3,7 @@
 use crate::error::EntityError;
 use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
 use crate::store::disk::{GroupId, Page};
+use crate::store::indexes::IndexId;
 use crate::store::rows::Address;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::module::call_id::CallId;
@@ -14,6 +15,11 @@ use std::time::Duration;
 
 /// How long a leader holds a request for events while there are none.
 pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
+
+/// A recovered group skips the terms that its lost replicas may have used.
+pub(crate) const SKIPPED_TERMS: u64 = 1_000_000;
+/// What [`Fault::ReceiptExpired`] means for a message.
+pub(crate) const TOO_OLD: &str = "it is too old to tell whether it has been delivered";
 
 /// The first voters of all groups. A cluster decides this once, and every member stores it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -72,6 +78,33 @@ pub(crate) enum Request {
     KeepSnapshot {
         id: u64,
     },
+    /// [`Scanned`]. It is passed on like [`Self::Leader`].
+    Scan {
+        leader: NodeId,
+        groups: Vec<GroupId>,
+        within: Duration,
+        scan: Scan,
+    },
+}
+
+/// A range of an index, or of the keys of an entity. Bounds and rows lack the prefix that all of these rows have.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Scan {
+    pub(crate) entity: String,
+    pub(crate) index: Option<IndexId>,
+    pub(crate) first: Blob,
+    pub(crate) end: Option<Blob>,
+    pub(crate) is_reversed: bool,
+    pub(crate) most: usize,
+}
+
+/// The first rows of these groups together.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Scanned {
+    pub(crate) groups: Vec<GroupId>,
+    pub(crate) rows: Vec<Blob>,
+    /// Why another group does not have the index.
+    pub(crate) unbuilt: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -145,6 +178,18 @@ pub(crate) enum Task {
     Hold(u64),
     /// `bool`: whether the restore of the backup with this id is finished.
     Restore(String, RestoreStep),
+    /// [`Delivered`]. Messages to one key, in their order.
+    Messages(Vec<Call>),
+    /// `()`. Begins to build the indexes of this entity again.
+    Reindex(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Delivered {
+    /// So many have taken effect, at least one.
+    First(usize),
+    /// Why the first one has failed.
+    Failed(String),
 }
 
 /// It sees all calls that have ended before it, and only committed rows.

@@ -40,6 +40,15 @@ pub(crate) fn is_unusable(error: &EntityError) -> bool {
     }
 }
 
+/// Other calls to the key may succeed after this refusal.
+pub(crate) fn would_lose_a_field(error: &EntityError) -> bool {
+    matches!(error, EntityError::Refused(why) if why.starts_with(unknown::UNKNOWN_FIELD))
+}
+
+pub(crate) fn unreadable((entity, key): (&str, &str), why: &str) -> EntityError {
+    EntityError::Failed(format!("{UNREADABLE} of {entity} {key:?}, which is kept: {why}"))
+}
+
 /// The state that a call begins with, and its encoding unless that is of an earlier version.
 pub(crate) fn read<'a, E: Entity>(
     stored: Option<&'a [u8]>,
@@ -53,10 +62,8 @@ pub(crate) fn read<'a, E: Entity>(
         )));
     }
 
-    let state = E::convert(version, encoded).unwrap_or_else(|| decode(encoded)).map_err(|error| {
-        let name = E::NAME;
-        EntityError::Failed(format!("{UNREADABLE} of {name} {key:?}, which is kept: {error}"))
-    })?;
+    let state = E::convert(version, encoded).unwrap_or_else(|| decode(encoded));
+    let state = state.map_err(|error| unreadable((E::NAME, key), &error.to_string()))?;
     Ok((state, (version == E::VERSION).then_some(encoded)))
 }
 
@@ -67,6 +74,17 @@ pub(crate) fn before_call(state: &impl Serialize, stored: &[u8]) -> Result<Vec<u
 
 /// The new encoding; `None` if nothing has changed. `before` is from [`before_call`].
 pub(crate) fn after_call<T: Value>(
+    state: &T,
+    before: &[u8],
+    stored: Option<&[u8]>,
+) -> Result<Option<Vec<u8>>, EntityError> {
+    let after = encode_changed(state, before, stored)?;
+    EntityError::limit("bytes of state", after.as_ref().map_or(0, Vec::len), STATE_BYTES_MAX)?;
+    Ok(after)
+}
+
+/// The same without the limit, also for an element of a collection.
+pub(crate) fn encode_changed<T: Value>(
     state: &T,
     before: &[u8],
     stored: Option<&[u8]>,
@@ -98,9 +116,7 @@ pub(crate) fn after_call<T: Value>(
         None => None,
     };
 
-    let after = whole.unwrap_or(after);
-    EntityError::limit("bytes of state", after.len(), STATE_BYTES_MAX)?;
-    Ok(Some(after))
+    Ok(Some(whole.unwrap_or(after)))
 }
 
 /// How often each byte occurs. Hash maps have no order, so only that can be compared.

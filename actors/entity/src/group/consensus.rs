@@ -8,6 +8,7 @@ mod opening;
 use crate::call::protocol::{Fault, Frame, ReplyTo, Request, encoded};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
+use crate::group::scan::SharedScan;
 use crate::group::worker::{Change, Event, GroupWorker, Stored};
 use crate::store::disk::GroupId;
 use crate::store::rows;
@@ -115,12 +116,19 @@ impl Consensus {
             Request::Greet { disk, is_creating } => {
                 reply.send(encoded(&self.greeting(from, disk, is_creating)))
             }
-            Request::Leader { leader, within, .. } if leader != node.id => {
+            Request::Leader { leader, within, .. } | Request::Scan { leader, within, .. }
+                if leader != node.id =>
+            {
                 caller.send(leader, request, within, reply)
             }
             Request::Leader { group, within, task, .. } => {
                 let deadline = node.clock.moment().saturating_add(within);
                 self.post(group, reply, |reply| Event::Task { group, task, deadline, reply });
+            }
+            Request::Scan { groups, scan, .. } => {
+                let shared = SharedScan::new(node.clone(), scan, groups, reply);
+                // The groups of a worker that is full are missing in the answer.
+                self.workers().iter().for_each(|worker| drop(worker.post(Event::Scan(shared.clone()))));
             }
             Request::Replica { .. } if creation.get().is_none() => reply.send(Err(self.want_creation())),
             Request::Replica { group, order } => {

@@ -2,12 +2,17 @@
 //! dropped with the leadership, and callers then repeat their calls at the next leader.
 
 mod backup;
+mod batches;
 mod calls;
+mod collections;
 mod events;
 mod expiring;
+mod indexes;
 mod jobs;
 mod pending;
+mod queues;
 mod receipts;
+mod storing;
 mod survey;
 
 use crate::call::context::SharedValues;
@@ -20,8 +25,9 @@ use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, ReplicaInput};
 use crate::store::disk::{GroupId, Table};
 use crate::store::rows::{self, Address};
+use bytes::Bytes;
 use calls::Invocation;
-pub(crate) use jobs::{StoredJob, deliver};
+pub(crate) use jobs::deliver;
 pub(crate) use pending::EntryRows;
 use pending::{Deferred, Pending};
 use ringwork_cluster::context::entity_hooks;
@@ -31,13 +37,18 @@ use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::time::Moment;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The least time between two steps of sweeps and builds, and that after an error.
+const STEP_PAUSE: Duration = Duration::from_millis(5);
+const FAILED_STEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The end of work that ran beside the leader.
 pub(crate) enum Completion {
-    Method(Address, Result<Outcome, EntityError>),
+    Method(Address, Box<Result<Outcome, EntityError>>),
     /// A method wants to write to another key, and has to record that first.
     InnerCall(Address, Rows, ReplyTo),
     /// The pause of a key after a slow method.
@@ -75,6 +86,14 @@ pub(crate) struct Leader {
     locks: calls::Locks,
     receipts: receipts::Receipts,
     jobs: jobs::Jobs,
+    /// Of batches: each follows a message that has just succeeded.
+    next_messages: VecDeque<Invocation>,
+    indexes: indexes::Indexes,
+    /// No mark of a dropped collection is before this row; `None` if there is none at all.
+    garbage_from: Option<Bytes>,
+    step_at: Moment,
+    /// See [`crate::call::caller::Caller::upgrade`]. The indexes agree with it.
+    upgrade: Result<(), String>,
     followers: events::Followers,
     survey: survey::Survey,
     /// The snapshots for which messages are held back, and until when.
@@ -95,12 +114,17 @@ impl Leader {
         notify: Arc<dyn Fn(Completion) + Send + Sync>,
     ) -> Result<Self, EntityError> {
         let mut pending = Pending::new(rows);
-        Ok(Self {
+        let mut leader = Self {
             receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
             restore: pending.stored.read(&[rows::RESTORE])?,
             pending,
             locks: Default::default(),
             jobs: jobs::Jobs::new(),
+            next_messages: VecDeque::new(),
+            indexes: Default::default(),
+            garbage_from: Some(Bytes::from_static(&[rows::GARBAGE])),
+            step_at: Moment::default(),
+            upgrade: local.caller.upgrade(),
             survey: Default::default(),
             followers: Default::default(),
             holds: BTreeMap::new(),
@@ -110,7 +134,9 @@ impl Leader {
             group,
             term,
             notify,
-        })
+        };
+        leader.open_indexes(&|_| false)?;
+        Ok(leader)
     }
 
     /// Only planted bugs keep anything of an earlier leadership.
@@ -130,6 +156,33 @@ impl Leader {
         self.local.node.clock.wall_ms()
     }
 
+    fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
+        self.upgrade.clone().map_err(|outdated| EntityError::before_upgrade(what, &outdated))
+    }
+
+    /// Whether it has work that needs rounds even without calls.
+    pub(crate) fn has_steps(&self) -> bool {
+        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.is_restoring()
+    }
+
+    /// Does a part of that work.
+    fn step(&mut self, now: Moment) -> Result<(), EntityError> {
+        if now < self.step_at {
+            return Ok(());
+        }
+        self.step_at = now + FAILED_STEP_PAUSE;
+
+        let before = std::mem::replace(&mut self.upgrade, self.local.caller.upgrade());
+        if before.is_ok() != self.upgrade.is_ok() {
+            self.open_indexes(&|_| false).inspect_err(|_| self.upgrade = before)?;
+        }
+        if !self.is_restoring() {
+            self.sweep_garbage().and(self.build_indexes(now))?;
+        }
+        self.step_at = now + STEP_PAUSE;
+        Ok(())
+    }
+
     /// Whether a change of the leader would interrupt a method, an effect or a backup.
     pub(crate) fn is_busy(&self) -> bool {
         !self.locks.is_empty() || !self.holds.is_empty() || self.jobs.are_running()
@@ -146,7 +199,9 @@ impl Leader {
         }
 
         let done = match task {
-            Task::Call(call) => return self.call(Invocation { call, deadline, reply }),
+            Task::Call(call) => return self.call(Invocation { call, deadline, reply, batch: None }),
+            Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
+            Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
             Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
             Task::Hold(id) => self.hold(id),
@@ -195,7 +250,14 @@ impl Leader {
         self.full_followers = replica.needed_full_followers(input);
         self.holds.retain(|_, until| now < *until);
         self.followers.release_expired(now);
+        self.run_next_messages();
 
+        if !replica.is_passing_on()
+            && !self.pending.is_full()
+            && let Err(error) = self.step(now)
+        {
+            tracing::error!(group = self.group, %error, "cannot read the collections or indexes of entities");
+        }
         if !replica.is_passing_on() && !self.is_restoring() && !self.pending.is_full() {
             for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
@@ -215,6 +277,8 @@ impl Leader {
                 match row.first() {
                     Some(&(rows::AT_ONCE | rows::DUE)) => has_new_jobs |= self.jobs.note_due(row),
                     Some(&rows::NEWEST_EVENT) => self.wake_followers(row),
+                    Some(&rows::QUEUED) => self.survey.note_queue(),
+                    Some(&rows::GARBAGE) => self.note_garbage(row),
                     _ => {}
                 }
             }
@@ -222,10 +286,11 @@ impl Leader {
                 match deferred {
                     Deferred::Read(read, reply) => self.read(read, reply, replica),
                     Deferred::Begin(address) => self.begin(address),
+                    Deferred::Scan(shared) => self.end_scan(&shared),
                 }
             }
         }
-        has_new_jobs || self.pending.can_propose()
+        has_new_jobs || self.pending.can_propose() || !self.next_messages.is_empty()
     }
 
     fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {

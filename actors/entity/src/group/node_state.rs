@@ -92,6 +92,8 @@ pub(crate) struct NodeState {
     pub(crate) strangers: Mutex<BTreeMap<GroupId, (BTreeSet<String>, Moment)>>,
     /// The last call that has failed because of the state of its key: the key, why, and when.
     pub(crate) unusable: Mutex<Option<(Address, String, Moment)>>,
+    /// Why the last step of the build of an index has failed, and when.
+    pub(crate) stuck_build: Mutex<Option<(String, Moment)>>,
     pub(crate) shared: Vec<MakeShared>,
     /// With the keyspace of the logs.
     pub(crate) creation: OnceLock<(Creation, Table)>,

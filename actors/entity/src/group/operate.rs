@@ -1,6 +1,7 @@
 //! What operators ask of all groups together.
 
 pub(crate) mod backup;
+pub(crate) mod indexes;
 pub(crate) mod keys;
 pub(crate) mod outbox;
 pub(crate) mod status;

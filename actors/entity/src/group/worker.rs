@@ -9,6 +9,7 @@ use crate::call::context::SharedValues;
 use crate::call::protocol::{Fault, Order, ReplicaStatus, ReplyTo, Task, encoded};
 use crate::group::leader::{Background, Completion, Leader};
 use crate::group::node_state::{NodeState, Summary};
+use crate::group::scan::SharedScan;
 use crate::mutant::{Mutant, planted};
 use crate::raft::message::{Config, Fitness, Message, Position, ReplicaId};
 use crate::raft::{Replica, ReplicaInput};
@@ -53,6 +54,8 @@ pub(crate) enum Event {
         reply: ReplyTo,
     },
     Order(GroupId, Order, ReplyTo),
+    /// For those of its groups that this worker leads.
+    Scan(Arc<SharedScan>),
     /// For a leader. It replies with the nodes of the voters.
     Compare {
         group: GroupId,
@@ -232,6 +235,17 @@ impl GroupWorker {
                 }
                 _ => reply.send(Err(Fault::NotLeader)),
             },
+            Event::Scan(shared) => {
+                for id in &shared.groups {
+                    if let Some(Group { leader: Some(leader), replica: Some(replica), .. }) =
+                        self.groups.get_mut(id)
+                        && !replica.is_passing_on()
+                    {
+                        leader.begin_scan(&shared);
+                        self.due.insert(*id);
+                    }
+                }
+            }
             Event::Completion { group, term, completion } => {
                 let leader = self.groups.get_mut(&group).and_then(|group| group.leader.as_mut());
                 if let Some(leader) =

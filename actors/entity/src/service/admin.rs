@@ -1,16 +1,19 @@
 //! The routes for operators.
 
+use crate::call::inspect::{ElementPage, WantedElements};
 use crate::call::method::{DELETE, HIDDEN, SET};
 use crate::call::state::STATE_BYTES_MAX;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::node_state::NodeState;
 use crate::group::operate::backup;
-use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX};
+use crate::group::operate::indexes::{self, EntityIndex};
+use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::{self, EntityGroup, RecoveredGroup};
 use crate::store::rows::{Address, KEY_BYTES_MAX};
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::input::{self, Query};
@@ -24,15 +27,19 @@ use std::sync::Arc;
 
 pub(crate) const STATUS: &str = "/admin/entities";
 pub(crate) const RECOVER: &str = "/admin/entities/recover";
+pub(crate) const REINDEX: &str = "/admin/entities/reindex";
 /// These show users' data, so they need the permission for backups.
 pub(crate) const KEYS: &str = "/admin/backup/entities/keys";
 pub(crate) const KEY: &str = "/admin/backup/entities/key";
+pub(crate) const ELEMENTS: &str = "/admin/backup/entities/elements";
+pub(crate) const LARGEST: &str = "/admin/backup/entities/largest";
 /// These change users' data, so they need the permission for restores.
 pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
 pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
 const SNAPSHOT: &str = "/admin/backup/entities";
 const RESTORE: &str = "/admin/restore/entities";
 
+const LARGEST_KEYS: usize = 20;
 /// JSON can be larger than what is stored.
 pub(crate) const STATE_JSON_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
 
@@ -41,6 +48,8 @@ pub(crate) const STATE_JSON_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
 pub(crate) struct EntityStatus {
     pub(crate) entities: Vec<String>,
     pub(crate) groups: Vec<EntityGroup>,
+    #[serde(default)]
+    pub(crate) indexes: Vec<EntityIndex>,
     /// Why there are no groups yet.
     pub(crate) waits_for: Option<String>,
 }
@@ -73,6 +82,9 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
         .service(only_get(STATUS, web::get().to(show_status)))
         .service(only_get(KEYS, web::get().to(list_keys)))
         .service(only_get(KEY, web::get().to(show_key)))
+        .service(only_get(ELEMENTS, web::get().to(list_elements)))
+        .service(only_get(LARGEST, web::get().to(list_largest)))
+        .service(only_post(REINDEX, web::post().to(reindex)))
         .service(only_post(SET_KEY, web::post().to(set_key)))
         .service(only_post(DELETE_KEY, web::post().to(delete_key)))
         .service(only_post(RECOVER, web::post().to(recover)))
@@ -96,6 +108,20 @@ pub(crate) fn describe(api: &mut Api) {
         .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
         .answers::<EntityKey>(200);
+    api.route(&format!("GET {ELEMENTS}"), "The elements of a collection")
+        .needs("entity", entity(), "Its name")
+        .needs("key", key(), "The key")
+        .needs("field", text(0, KEY_BYTES_MAX), "The field that is the collection")
+        .query("after", text(0, 2 * KEY_BYTES_MAX), "The `next` of the page before")
+        .query("reverse", json!({ "type": "boolean" }), "The last element comes first")
+        .query("limit", number(1, KEYS_MAX as u64), "The most elements of a page")
+        .answers::<ElementPage>(200);
+    api.route(&format!("GET {LARGEST}"), "The keys with the largest collections")
+        .answers::<Vec<LargeKey>>(200);
+    api.route(&format!("POST {REINDEX}"), "Builds the indexes of an entity again")
+        .needs("entity", entity(), "Its name")
+        .answers::<Value>(200);
+
     api.route(&format!("POST {SET_KEY}"), "Replaces the state of a key")
         .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
@@ -126,10 +152,14 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
             "this node has no groups yet; it gets them at the first call, or as a member of a cluster";
         consensus.obstacle(local.node.ring.load().state()).unwrap_or_else(|| usual.to_owned())
     });
-    let groups = if waits_for.is_none() { status::groups(local).await } else { Vec::new() };
+    let (groups, indexes) = match waits_for {
+        None => futures_util::future::join(status::groups(local), indexes::status(local)).await,
+        Some(_) => Default::default(),
+    };
     Ok(Json(EntityStatus {
         entities: local.entities.values().map(|kind| kind.present_name.to_owned()).collect(),
         groups,
+        indexes,
         waits_for,
     }))
 }
@@ -157,7 +187,12 @@ async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Addr
     Ok(Address::new(entity_in(&query, consensus).await?, query.get("key").unwrap_or_default().as_bytes())?)
 }
 
-fn of_a_read(error: EntityError) -> Problem {
+pub(crate) fn is_reversed(query: &Query) -> Result<bool, Problem> {
+    let given = query.get("reverse").map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
+    given.map_err(|_| Problem::bad_request("bad-parameter", "reverse is true or false"))
+}
+
+pub(crate) fn of_a_read(error: EntityError) -> Problem {
     Problem::from(error).of_a_read()
 }
 
@@ -183,6 +218,68 @@ async fn show_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<En
         return Ok(Json(EntityKey::unused(consensus.local.caller.group_of(&address))));
     }
     keys::show(&consensus.local.caller, &address).await.map(Json).map_err(of_a_read)
+}
+
+async fn list_elements(state: Data<AppState>, request: HttpRequest) -> Result<Json<ElementPage>, Problem> {
+    let query = Query::parse_only(&request, &["entity", "key", "field", "after", "reverse", "limit"])?;
+    let consensus = consensus(&state)?;
+    let address =
+        Address::new(entity_in(&query, &consensus).await?, query.get("key").unwrap_or_default().as_bytes())?;
+
+    let cursor = |text| {
+        let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
+        key.ok_or_else(|| Problem::bad_request("bad-parameter", "after takes the `next` of the page before"))
+    };
+    let wanted = WantedElements {
+        field: query.get("field").unwrap_or_default().to_owned(),
+        after: query.get("after").map(cursor).transpose()?.map(Into::into),
+        is_reversed: is_reversed(&query)?,
+        most: query.number("limit", 1, KEYS_MAX as u64)?.map_or(KEYS_MAX, |limit| limit as usize),
+    };
+
+    if consensus.is_unused() {
+        return Ok(Json(ElementPage::default()));
+    }
+    keys::elements(&consensus.local.caller, address, &wanted).await.map(Json).map_err(of_a_read)
+}
+
+async fn list_largest(state: Data<AppState>, request: HttpRequest) -> Result<Json<Vec<LargeKey>>, Problem> {
+    Query::parse_only(&request, &[])?;
+    let consensus = consensus(&state)?;
+    if consensus.is_unused() {
+        return Ok(Json(Vec::new()));
+    }
+
+    let NodeState { entities, caller, .. } = &*consensus.local;
+    let mut found = keys::largest(caller, LARGEST_KEYS).await.map_err(of_a_read)?;
+    for LargeKey { entity, .. } in &mut found {
+        // As commands take it.
+        if let Some(kind) = entities.get(entity.as_str()) {
+            *entity = kind.present_name.to_owned();
+        } else if entities.values().any(|kind| kind.present_name == entity) {
+            entity.insert_str(0, HIDDEN);
+        }
+    }
+    Ok(Json(found))
+}
+
+async fn reindex(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    changes::only_query(&state, &request, payload).await?;
+    let (query, consensus) = (Query::parse_only(&request, &["entity"])?, consensus(&state)?);
+    let entity = entity_in(&query, &consensus).await?;
+    if consensus.local.entities.get(entity).is_none_or(|kind| kind.indexes.is_empty()) {
+        return Err(Problem::bad_request("bad-parameter", format!("{entity} has no index")));
+    }
+
+    if !consensus.is_unused() {
+        let partly = |error| Problem::unknown(format!("not all groups have begun; run it again: {error}"));
+        indexes::rebuild(&consensus.local.caller, entity).await.map_err(partly)?;
+    }
+    Ok(Json(json!({})))
 }
 
 async fn set_key(

@@ -1,6 +1,7 @@
 //! The command `entities`.
 
-use crate::group::operate::keys::{EntityKeys, KEYS_MAX};
+use crate::call::inspect::ElementPage;
+use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
 use crate::service::admin::{self, EntityStatus};
 use ringwork_server::command::client::{
@@ -25,16 +26,18 @@ pub(crate) struct Arguments {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Shows the leader, the voters and the state of each group
+    /// Shows the leader, the voters and the state of each group, and the indexes
     Status(NodeArguments),
     /// Lists the keys of an entity
     Keys(KeysArguments),
-    /// Shows the state and the timers of a key
-    Show {
+    /// Shows the state, the timers and the collections of a key
+    Show(ShowArguments),
+    /// Lists the keys with the largest collections
+    Largest(NodeArguments),
+    /// Builds the indexes of an entity again. Their queries are refused meanwhile
+    Reindex {
         /// The name of the entity.
         entity: String,
-        /// The key.
-        key: String,
         #[command(flatten)]
         node: NodeArguments,
     },
@@ -73,6 +76,24 @@ struct KeysArguments {
 }
 
 #[derive(clap::Args)]
+struct ShowArguments {
+    /// The name of the entity.
+    entity: String,
+    /// The key.
+    key: String,
+    /// List the elements of this collection instead.
+    field: Option<String>,
+    /// At most so many elements.
+    #[arg(long, requires = "field")]
+    limit: Option<usize>,
+    /// Begin with the last element.
+    #[arg(long, requires = "field")]
+    reverse: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+#[derive(clap::Args)]
 struct RepairArguments {
     /// The name of the entity.
     entity: String,
@@ -100,7 +121,14 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         }
         Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
-        Command::Show { entity, key, node } => {
+        Command::Largest(node) => largest(node, output).await,
+        Command::Reindex { entity, node } => {
+            let path = admin::REINDEX.to_owned() + &query_string(&[("entity", entity)]);
+            node.client()?.post(&path, None).await?;
+            write_line(output, if node.json { "{}" } else { "begun; 'entities status' shows how far it is" })
+        }
+        Command::Show(arguments) if arguments.field.is_some() => elements(arguments, output).await,
+        Command::Show(ShowArguments { entity, key, node, .. }) => {
             let path = admin::KEY.to_owned() + &query_string(&[("entity", entity), ("key", key)]);
             let shown = node.client()?.for_large_items().get(&path).await?;
             if node.json {
@@ -135,6 +163,15 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
         table.row([group.group.to_string(), group.state, leader, voters, missing, group.lag.to_string()]);
     }
     table.write(output)?;
+
+    for index in status.indexes {
+        let progress = match (index.built_groups, index.obstacle) {
+            (built, _) if built == count => "ready".to_owned(),
+            (built, None) => format!("built in {built} of {count} groups"),
+            (built, Some(why)) => format!("built in {built} of {count} groups; {why}"),
+        };
+        write_line(output, &printable(&format!("index {} of {}: {progress}", index.name, index.entity)))?;
+    }
     let advice = if has_lost { "; 'entities recover' restarts the lost ones" } else { "" };
     write_line(output, &format!("{healthy} of {count} groups are ok{advice}"))
 }
@@ -162,6 +199,50 @@ async fn keys(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), Cl
     Ok(())
 }
 
+async fn elements(arguments: ShowArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let ShowArguments { entity, key, field, limit, reverse, node } = arguments;
+    let client = node.client()?.for_large_items();
+    let named = [("entity", entity), ("key", key), ("field", field.unwrap_or_default())];
+    let (mut left, mut after) = (limit.unwrap_or(usize::MAX), None);
+
+    while left > 0 {
+        let mut query = vec![("reverse", reverse.to_string()), ("limit", left.min(KEYS_MAX).to_string())];
+        query.extend(named.clone().into_iter().chain(after.map(|after| ("after", after))));
+        let page: ElementPage =
+            understood(client.get(&(admin::ELEMENTS.to_owned() + &query_string(&query))).await?)?;
+
+        for element in &page.elements {
+            let plain = || format!("{}  {}", json_line(&element.key), json_line(&element.value));
+            write_line(output, &if node.json { json_line(&json!(element)) } else { plain() })?;
+        }
+        left = if page.next.is_some() { left.saturating_sub(page.elements.len()) } else { 0 };
+        after = page.next;
+    }
+    Ok(())
+}
+
+async fn largest(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let answer = node.client()?.get(admin::LARGEST).await?;
+    if node.json {
+        return write_line(output, &json_line(&answer));
+    }
+    let keys: Vec<LargeKey> = understood(answer)?;
+    if keys.is_empty() {
+        return write_line(output, "no key with collections has 64 KiB or more");
+    }
+
+    let mut table = Table::new(&[
+        ("KiB", Align::Right),
+        ("group", Align::Right),
+        ("entity", Align::Left),
+        ("key", Align::Left),
+    ]);
+    for LargeKey { entity, key, group, bytes } in keys {
+        table.row([(bytes / 1024).to_string(), group.to_string(), entity, key]);
+    }
+    table.write(output)
+}
+
 fn given_state(argument: &str) -> Result<Value, CliError> {
     let json = match argument.strip_prefix('@') {
         Some(file) => source::read_text(file.as_ref(), admin::STATE_JSON_BYTES_MAX as u64)?,
@@ -186,9 +267,15 @@ async fn repair(
     let client = node.client()?.for_large_items();
 
     // The output is the only copy of the old state.
-    let before = client.get(&(admin::KEY.to_owned() + &query)).await?["state"].take();
-    let shown = match &before {
+    let found = client.get(&(admin::KEY.to_owned() + &query)).await?;
+    let before = &found["state"];
+    let shown = match before {
         Value::Null => format!("{named} has no state"),
+        state if found["collections"].get(0).is_some() => format!(
+            "{named} has the state {}\nThe elements of these collections are lost unless a new state names them: {}",
+            json_line(state),
+            json_line(&found["collections"])
+        ),
         state => format!("{named} has the state {}", json_line(state)),
     };
     if !yes {

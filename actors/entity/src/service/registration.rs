@@ -26,7 +26,17 @@ pub trait HostEntities: Sized {
 impl HostEntities for NodeBuilder {
     fn entity<E: Registered>(self) -> Self {
         let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
-        let kind = Kind { name, present_name, version, methods: E::METHODS, set: Method::set::<E>() };
+        let (set, elements, terms) = (Method::set::<E>(), Method::elements::<E>(), Method::terms::<E>());
+        let kind = Kind {
+            name,
+            present_name,
+            version,
+            methods: E::METHODS,
+            indexes: E::INDEXES,
+            set,
+            elements,
+            terms,
+        };
         with_kind(self, kind)
     }
 

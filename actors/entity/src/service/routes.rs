@@ -1,5 +1,6 @@
 //! The HTTP routes of methods: `POST /NAME/{key}/METHOD` with a JSON object, or `GET` with a query for `&self`.
 
+pub(crate) mod index;
 mod query;
 
 use crate::call::client::{Entities, Key, WITHIN_MAX};
@@ -12,6 +13,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
+use index::IndexRoute;
 use query::Form;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
@@ -39,6 +41,9 @@ pub trait Registered: Entity {
     const ROUTES: &'static [MethodRoute];
     /// Whether its events have a route.
     const HAS_EVENTS_ROUTE: bool;
+    /// The indexes that have routes.
+    #[doc(hidden)]
+    const INDEX_ROUTES: &'static [IndexRoute] = &[];
 }
 
 /// A method with a route.
@@ -129,6 +134,13 @@ fn add_methods(config: &mut web::ServiceConfig, entity: &str, routes: &[MethodRo
 pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
     for entity in names(E::PRESENT_NAME, E::NAME) {
         add_methods(config, entity, E::ROUTES);
+        for route in E::INDEX_ROUTES {
+            let find = move |entities: Entities<E>, state: Data<AppState>, request: HttpRequest| async move {
+                let selection = crate::call::query::query::<E, (), ()>(&entities, Some(route.index)).0;
+                route.answer(selection, &state, &request).await
+            };
+            config.service(only_get(&format!("/{entity}/{}", route.index.name), web::get().to(find)));
+        }
         if E::HAS_EVENTS_ROUTE {
             let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
                 crate::service::push::follow(key_in(&request, &entities)?, state, request, payload).await
@@ -143,6 +155,10 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
 pub(crate) fn permission<E: Registered>(route: &Route) -> Option<Needed> {
     let [entity, key, rest @ ..] = route.parts else { return None };
     let routes = if [E::NAME, E::PRESENT_NAME].contains(entity) { E::ROUTES } else { return None };
+    // A query shows any key, so a grant for some keys is not enough.
+    if let Some(found) = E::INDEX_ROUTES.iter().find(|known| rest.is_empty() && known.index.name == *key) {
+        return Some(Needed::new(found.permission, &[]));
+    }
     if let Some(found) = routes.iter().find(|known| rest == [known.name] || rest == [known.former_name]) {
         return Some(Needed::new(found.permission, &[key]));
     }
@@ -277,6 +293,7 @@ async fn call<M: Routed>(
 pub fn describe<E: Registered>(api: &mut Api) {
     admin::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
+    E::INDEX_ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     if E::HAS_EVENTS_ROUTE {
         api.route(
             &format!("GET {}", path(E::PRESENT_NAME, "events")),

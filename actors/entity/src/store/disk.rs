@@ -6,7 +6,7 @@ use crate::store::rows::join;
 use bytes::Bytes;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::{
-    Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Write, read_stored,
+    Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Visit, Write, read_stored,
 };
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, WireError, stored};
@@ -109,12 +109,18 @@ impl Table {
         range: &KeyRange,
         mut goes_on: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        if range.is_empty() {
-            return Ok(());
-        }
         let mut visit =
             |key: &[u8], value: &[u8]| if goes_on(key, value) { Flow::Continue(()) } else { Flow::Break(()) };
-        self.guarded(|| self.open.tree.scan(range, Direction::Ascending, &mut visit))
+        self.scan_in(range, Direction::Ascending, &mut visit)
+    }
+
+    pub(crate) fn scan_in(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        if range.is_empty() { Ok(()) } else { self.guarded(|| self.open.tree.scan(range, direction, visit)) }
     }
 
     pub(crate) fn last_key(&self, range: &KeyRange) -> Result<Option<Bytes>, StoreError> {

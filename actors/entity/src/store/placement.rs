@@ -12,6 +12,10 @@ use std::ops::Range;
 /// In a larger ring, neighbouring partitions share a group.
 pub(crate) const GROUPS_MAX: usize = 256;
 
+/// The feature of collections, indexes, ordered messages and repeating timers. A follower without it stores their
+/// rows, but a leader would ignore them.
+pub(crate) const COLLECTIONS_FEATURE: &str = "entity-collections";
+
 /// A feature that ends with how often the versions of the program's entities have been raised.
 const VERSIONS: &str = "entity-versions-";
 

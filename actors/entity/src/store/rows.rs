@@ -7,6 +7,7 @@ use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::ring::KeyHash;
+use ringwork_core::wire::Wire;
 use ringwork_core::wire::blob::Blob;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -24,20 +25,44 @@ pub(crate) const DUE: u8 = b'd';
 const EVENT: u8 = b'e';
 /// The row of a job whose last attempt has failed.
 pub(crate) const FAILING: u8 = b'f';
+/// A collection whose elements are to be removed.
+pub(crate) const GARBAGE: u8 = b'g';
 /// A kind of receipt. The value is the row of the last one that was removed.
 pub(crate) const HORIZON: u8 = b'h';
 pub(crate) const JOB: u8 = b'j';
+const COLLECTIONS: u8 = b'k';
+pub(crate) const QUEUE: u8 = b'l';
 pub(crate) const MESSAGE_RECEIPT: u8 = b'm';
 pub(crate) const NEWEST_EVENT: u8 = b'n';
 const NAMED_RECEIPT: u8 = b'o';
+pub(crate) const QUEUED: u8 = b'q';
+pub(crate) const ELEMENT: u8 = b'r';
 const STATE: u8 = b's';
+/// The inverted size of a key with collections, and the row of its state.
+pub(crate) const SIZE: u8 = b'u';
 /// A time, and the row that expires then.
 pub(crate) const EXPIRY: u8 = b'x';
-/// Last, so that a backup can stop before it.
+/// A backup stops before this kind.
 pub(crate) const CALL_RECEIPT: u8 = b'z';
+/// See [`super::indexes`].
+pub(crate) const DERIVED: u8 = b'~';
+
+/// The kinds in backups that need [`super::placement::COLLECTIONS_FEATURE`].
+pub(crate) const LATER_KINDS: [u8; 6] = [GARBAGE, COLLECTIONS, QUEUE, QUEUED, ELEMENT, SIZE];
 
 const TIME_BYTES: usize = 8;
 const ID_BYTES: usize = 16;
+
+/// The collections of a key that have rows.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Collections {
+    /// In ascending order.
+    pub(crate) ids: Vec<u64>,
+    /// The size in its row of the kind [`SIZE`], if it has one.
+    pub(crate) listed_bytes: Option<u64>,
+}
+
+impl Wire for Collections {}
 
 /// The name of an entity, a zero byte, and a key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -55,14 +80,14 @@ impl Address {
     /// Whose row this is; `None` for rows of the whole group.
     pub(crate) fn of_row(row: &[u8]) -> Option<Self> {
         let row = match row.split_first()? {
-            (&(AT_ONCE | DUE | EXPIRY), _) => timed(row)?.1,
+            (&(AT_ONCE | DUE | EXPIRY | SIZE), _) => timed(row)?.1,
             (&FAILING, rest) => rest,
             _ => row,
         };
         let address = match row.split_first()? {
-            (&(STATE | NEWEST_EVENT), rest) => rest,
+            (&(STATE | NEWEST_EVENT | COLLECTIONS), rest) => rest,
             (&MESSAGE_RECEIPT, rest) => rest.get(ID_BYTES..)?,
-            (&(EVENT | JOB | NAMED_RECEIPT), rest) => {
+            (&(EVENT | JOB | NAMED_RECEIPT | GARBAGE | QUEUE | QUEUED | ELEMENT), rest) => {
                 let (length, rest) = rest.split_first_chunk()?;
                 rest.get(..usize::from(u16::from_be_bytes(*length)))?
             }
@@ -109,9 +134,33 @@ impl Address {
     }
 
     pub(crate) fn job(&self, job: &Job) -> Bytes {
-        job.name()
-            .timer()
-            .map_or_else(|| self.row(JOB, [b"m", &job.id().ordered()]), |name| self.timer(&name))
+        job.name().timer().map_or_else(|| self.message(job.id()), |name| self.timer(&name))
+    }
+
+    pub(crate) fn message(&self, id: CallId) -> Bytes {
+        self.row(JOB, [b"m", &id.ordered()])
+    }
+
+    /// The queue of its messages to this key of this entity.
+    pub(crate) fn queue(&self, entity: &str, key: &[u8]) -> Bytes {
+        self.row(QUEUE, [&entity.to_owned().ordered(), &key.to_vec().ordered()])
+    }
+
+    pub(crate) fn collections(&self) -> Bytes {
+        join(&[&[COLLECTIONS], &self.0])
+    }
+
+    pub(crate) fn element(&self, collection: u64, key: &[u8]) -> Bytes {
+        self.row(ELEMENT, [&collection.to_be_bytes(), key])
+    }
+
+    pub(crate) fn garbage(&self, collection: u64) -> Bytes {
+        self.row(GARBAGE, [&collection.to_be_bytes(), &[]])
+    }
+
+    /// The largest key has the first of these rows.
+    pub(crate) fn size(&self, bytes: u64) -> Bytes {
+        at_time(SIZE, !bytes, &self.state())
     }
 
     pub(crate) fn once_receipt(&self, name: &str) -> Bytes {
@@ -142,6 +191,10 @@ impl Address {
 
 pub(crate) fn join(parts: &[&[u8]]) -> Bytes {
     parts.concat().into()
+}
+
+pub(crate) fn queued(queue: &[u8], number: u64) -> Bytes {
+    join(&[&[QUEUED], &queue[1..], &number.to_be_bytes()])
 }
 
 pub(crate) fn call_receipt(id: CallId) -> Bytes {
@@ -201,6 +254,12 @@ mod tests {
         let rows = [
             address.state(),
             address.event(7),
+            address.collections(),
+            address.element(1, b"k"),
+            address.garbage(1),
+            address.size(9),
+            address.queue("a", b"b"),
+            queued(&address.queue("a", b"b"), 3),
             address.message_receipt(id),
             address.foreign_receipt(id),
             at_time(DUE, 5, &timer),

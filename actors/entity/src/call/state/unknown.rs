@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// If the state cannot be read with all unknown fields, so many are tried one by one.
 const NAMES_TRIED_MAX: usize = 64;
+pub(super) const UNKNOWN_FIELD: &str = "this program does not know the field";
 
 /// Decides about an unknown field, by its name and its value.
 type IsKept<'a> = &'a mut dyn FnMut(&Value, &Value) -> bool;
@@ -38,7 +39,7 @@ pub(super) fn keep(
     };
     let would_lose = |name: &String| {
         EntityError::Refused(format!(
-            "this program does not know the field {name:?}, and cannot keep it in this call; finish the upgrade"
+            "{UNKNOWN_FIELD} {name:?}, and cannot keep it in this call; finish the upgrade"
         ))
     };
     let after = after.ok_or_else(|| would_lose(first))?;

@@ -39,6 +39,7 @@ const STOP_POLL: Duration = Duration::from_millis(20);
 const STOP_POLLS_MAX: usize = 100;
 /// A leader renews what it has found, so older findings are of groups that have moved.
 const STRANGERS_COUNT_FOR: Duration = Duration::from_secs(10);
+const STUCK_BUILD_COUNTS_FOR: Duration = Duration::from_secs(3);
 const UNUSABLE_COUNTS_FOR: Duration = Duration::from_secs(600);
 
 fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> HookFuture<T> {
@@ -210,7 +211,7 @@ impl Health for Consensus {
         let obstacles =
             self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
         found
-            .chain(obstacles.map(|why| (true, why)))
+            .chain(obstacles.chain(self.stuck_build()).map(|why| (true, why)))
             .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
             .collect()
     }
@@ -290,6 +291,11 @@ impl Consensus {
         self.local.submit(logs, writes, true, || {})?;
         node.storage.barrier(true).await?;
         Ok(true)
+    }
+
+    fn stuck_build(&self) -> Option<String> {
+        let (why, seen_at) = locked(&self.local.stuck_build).clone()?;
+        (self.local.node.clock.moment() < seen_at + STUCK_BUILD_COUNTS_FOR).then_some(why)
     }
 
     fn unusable_state(&self) -> Option<String> {

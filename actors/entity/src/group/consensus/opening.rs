@@ -44,7 +44,10 @@ pub(crate) struct Registry {
 
 impl EntityBuilder for Registry {
     fn features(&self) -> Vec<String> {
-        Vec::from_iter(placement::feature_of_versions(self.entities.iter().map(|kind| kind.version)))
+        let collections =
+            (!planted(Mutant::HideCollectionsFeature)).then(|| placement::COLLECTIONS_FEATURE.to_owned());
+        let versions = placement::feature_of_versions(self.entities.iter().map(|kind| kind.version));
+        collections.into_iter().chain(versions).collect()
     }
 
     fn open(self: Box<Self>, start: GroupsStart) -> Result<EntityHooks, String> {
@@ -68,6 +71,7 @@ impl EntityBuilder for Registry {
                 entities: BTreeMap::from_iter(self.entities.iter().map(|kind| (kind.name, *kind))),
                 strangers: Default::default(),
                 unusable: Default::default(),
+                stuck_build: Default::default(),
                 shared: self.shared,
                 summaries: Mutex::new(vec![Summary::default(); node.spawner.shard_count()]),
                 draw: Mutex::new(Draw::from_seed(seed)),

@@ -5,11 +5,12 @@
 //! has its receipt at the receiver, and none has arrived without having been sent.
 
 use super::Leader;
-use super::pending::Changes;
 use crate::call::protocol::{Answer, RestoreStep, encoded};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
+use crate::store::jobs::needs_upgrade;
 use crate::store::rows::{self, CALL_RECEIPT, HORIZON, MESSAGE_RECEIPT};
+use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::context::entity_hooks;
 use ringwork_core::wire::{Wire, stored};
@@ -91,6 +92,7 @@ impl Leader {
                 return Err(EntityError::Wrong("the restore of this backup has not begun".to_owned()));
             }
             (RestoreStep::Finish, Some(false)) => {
+                self.open_indexes(&|_| !planted(Mutant::KeepIndexesInRestore))?;
                 self.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
                 self.survey.look_again(self.now());
@@ -98,6 +100,9 @@ impl Leader {
             (RestoreStep::Write(rows), Some(false)) => {
                 if let Some(refusal) = entity_hooks::without_space(&self.local.node) {
                     return Err(EntityError::Refused(refusal.to_string()));
+                }
+                if self.upgrade.is_err() && rows.iter().any(|(row, value)| needs_upgrade(row, value)) {
+                    self.require_upgrade("the entities of this backup")?;
                 }
                 for (row, value) in rows {
                     match *row {

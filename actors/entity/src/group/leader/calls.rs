@@ -1,17 +1,19 @@
 //! Runs the calls of each key one at a time.
 
-use super::pending::{Changes, Deferred};
+use super::batches::Batch;
+use super::jobs::Attempted;
+use super::pending::Deferred;
 use super::{Background, Completion, Leader, backup};
+use crate::call::collection::scope::Access;
 use crate::call::context::Context;
 use crate::call::inner_calls::{Origin, Rows};
-use crate::call::method::{DELETE, Method, Outcome, SET};
+use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, SET};
 use crate::call::protocol::{Answer, Call, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
 use futures_util::FutureExt;
 use ringwork_core::internal::quarantine::MethodCall;
-use ringwork_core::internal::shares::Accounts;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
@@ -35,11 +37,13 @@ pub(super) struct Invocation {
     pub(super) call: Call,
     pub(super) deadline: Moment,
     pub(super) reply: ReplyTo,
+    /// For an ordered message. The reply is that of its whole batch.
+    pub(super) batch: Option<Box<Batch>>,
 }
 
 impl Invocation {
     fn bytes(&self) -> usize {
-        self.call.arguments.len() + 1024
+        self.call.arguments.len() + 1024 + self.batch.as_ref().map_or(0, |batch| batch.bytes)
     }
 }
 
@@ -78,11 +82,12 @@ fn method_call(address: &Address, method: Method, digest: u64) -> MethodCall<'_>
 }
 
 impl Leader {
-    fn method(&self, call: &Call) -> Result<Method, EntityError> {
+    pub(super) fn method(&self, call: &Call) -> Result<Method, EntityError> {
         let entity = call.address.entity();
         let kind = self.local.entities.get(entity);
         let method = match call.method.as_str() {
             DELETE => Some(&Method::DELETE),
+            ELEMENTS => Some(kind.map_or(&Method::ELEMENTS, |kind| &kind.elements)),
             SET => kind.map(|kind| &kind.set),
             name => kind.and_then(|kind| kind.methods.iter().find(|method| method.name == name)),
         };
@@ -186,9 +191,36 @@ impl Leader {
         origin: Option<Arc<Origin>>,
     ) -> Result<impl Future<Output = Result<Outcome, EntityError>> + use<>, Fault> {
         self.local.counters.calls.fetch_add(1, Relaxed);
+        let mut input = self.input(call, origin)?;
+
+        let mut next_beat = None;
+        if let Identity::Timer(job) = &call.identity
+            && let Some(beat) = self.stored_job(&call.address.job(job))?.and_then(|stored| stored.beat)
+        {
+            let (beats, next) = beat.pass(input.context.now_ms());
+            (input.context.missed_beats, next_beat) = (beats - 1, Some(next));
+        }
+        Ok(method.run(input).map(move |outcome| Ok(Outcome { next_beat, ..outcome? })))
+    }
+
+    fn input(&self, call: &Call, origin: Option<Arc<Origin>>) -> Result<Input, EntityError> {
         let stored = self.pending.get(&call.address.state())?;
         let context = Context::new(call, origin, &self.local.caller, self.shared.clone());
-        Ok(method.run(stored, call.arguments.clone(), context))
+        let access = Access::new(self.pending.elements.clone(), call.address.clone(), context.starter.id());
+        Ok(Input { stored, arguments: call.arguments.clone(), context, access })
+    }
+
+    /// Runs a plain read for the leader itself. It has the author's code, so the quarantine covers it.
+    pub(super) fn run_now(&self, address: &Address, method: Method) -> Result<Outcome, EntityError> {
+        debug_assert!(!method.writes && !method.is_async, "it takes no lock");
+        let marked = method_call(address, method, 0);
+        self.local.node.admit(marked).map_err(|barred| EntityError::Refused(barred.why))?;
+
+        let (name, arguments, user) = Default::default();
+        let call = Call { address: address.clone(), method: name, arguments, user, identity: Identity::Read };
+        let running = method.run(self.input(&call, None)?);
+        let _mark = Mark::set(marked, Patience::TakenOver);
+        running.now_or_never().ok_or(EntityError::Unknown)?
     }
 
     fn lock(&mut self, invocation: Invocation, method: Method) {
@@ -238,7 +270,7 @@ impl Leader {
                 let name = method.name;
                 Err(EntityError::Failed(format!("the method {name} has taken more than {METHOD_WITHIN:?}")))
             });
-            notify(Completion::Method(address, outcome));
+            notify(Completion::Method(address, Box::new(outcome)));
         }));
     }
 
@@ -266,10 +298,18 @@ impl Leader {
         while let Some(next) = ended.queue.pop_front() {
             self.locks.bytes -= next.bytes();
             ended.queued_bytes -= next.bytes();
+            let other_batches = self.next_messages.len();
             if self.pending.is_full() {
                 self.answer(next, Err(EntityError::overloaded().into()));
             } else {
                 self.call(next);
+            }
+
+            // A batch keeps its turn, or only one message would pass between two methods that await.
+            for message in self.next_messages.drain(other_batches..) {
+                self.locks.bytes += message.bytes();
+                ended.queued_bytes += message.bytes();
+                ended.queue.push_front(message);
             }
             if let Some(lock) =
                 self.locks.by_key.get_mut(address).filter(|it| !has_reads || it.holder.is_none())
@@ -306,64 +346,19 @@ impl Leader {
         self.answer(invocation, answer);
     }
 
-    fn answer(&mut self, invocation: Invocation, answer: Answer) {
+    fn answer(&mut self, mut invocation: Invocation, answer: Answer) {
+        if let Some(batch) = invocation.batch.take() {
+            return self.end_message(invocation, batch, answer);
+        }
+
         let Invocation { call, reply, .. } = invocation;
         match (call.identity, answer) {
             (Identity::Timer(job), Err(Fault::Error(error))) => {
-                self.end_job(call.address, *job, Err(error.to_string()))
+                self.end_job(call.address, *job, Attempted::Alone(Err(error.to_string())))
             }
-            (Identity::Timer(job), _) => self.end_job(call.address, *job, Ok(None)),
+            (Identity::Timer(job), _) => self.end_job(call.address, *job, Attempted::Alone(Ok(None))),
             (_, answer @ Err(Fault::Busy | Fault::Error(EntityError::Refused(_)))) => reply.send(answer),
             (_, answer) => self.pending.reply(reply, answer),
         }
-    }
-
-    /// Writes all that a call has done, or nothing.
-    fn store(&mut self, call: &Call, outcome: Outcome) -> Result<Blob, EntityError> {
-        let Outcome { reply, is_error, state, effects } = outcome;
-        let address = &call.address;
-        match call.identity {
-            Identity::Read => return Ok(reply),
-            // Nobody would see the error, so the job stays in its outbox.
-            Identity::Message(_) | Identity::Foreign(_) | Identity::Timer(_) if is_error => {
-                return Err(EntityError::Wrong(format!(
-                    "{} has returned {}",
-                    call.method,
-                    crate::call::state::shown(&reply)
-                )));
-            }
-            _ => {}
-        }
-        if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
-            return Err(EntityError::Refused(refusal));
-        }
-
-        let mut changes = Changes::new();
-        self.add_receipt(call, &reply, &mut changes)?;
-        self.add_events(address, &effects, &mut changes)?;
-        if effects.deletes {
-            changes.insert(address.state(), None);
-            self.remove_timers(address, &mut changes)?;
-        } else if let Some(state) = state {
-            changes.insert(address.state(), Some(state.into()));
-        }
-        for job in effects.jobs.into_iter().filter(|job| !(effects.deletes && job.is_timer())) {
-            if job.is_timer() && job.action().is_some_and(|action| action.service != address.entity()) {
-                return Err(EntityError::Failed(
-                    "a timer calls its own entity: use `Self::later()`".to_owned(),
-                ));
-            }
-            self.put_job(address, &job, &mut changes)?;
-            if planted(Mutant::SendBeforeCommit) && !job.is_timer() {
-                let accounts = Accounts::of(address.entity(), job.name(), job.action());
-                let _ = self.start_job(address.clone(), job, accounts);
-            }
-        }
-
-        self.pending.write(changes);
-        if planted(Mutant::RemoveTimerSeparately) {
-            self.pending.cut();
-        }
-        Ok(reply)
     }
 }

@@ -2,12 +2,12 @@
 //! so the leader need not remember it.
 
 use super::Leader;
-use super::pending::Changes;
 use crate::call::context::Effects;
 use crate::call::protocol::{EVENTS_WAIT, Events, Fault, ReplyTo, encoded};
 use crate::error::EntityError;
 use crate::store::disk::parse;
 use crate::store::rows::{self, Address};
+use crate::store::view::Changes;
 use ringwork_core::wire::stored;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;

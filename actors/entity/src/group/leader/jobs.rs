@@ -5,12 +5,14 @@
 //! lacks one remembers the row. So a backlog takes no memory, and holds no other job up.
 
 use super::calls::Invocation;
-use super::pending::Changes;
+use super::queues::deliver_batch;
 use super::{Background, Completion, Leader};
 use crate::call::caller::Caller;
-use crate::call::protocol::{Call, Fault, Identity, ReplyTo, Task};
+use crate::call::protocol::{Call, Delivered, Fault, Identity, ReplyTo, Task};
 use crate::error::EntityError;
+use crate::store::jobs::{Beat, StoredJob};
 use crate::store::rows::{self, Address, DUE, join};
+use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::outbox::attempt;
 use ringwork_core::internal::shares::{Account, Accounts, Shares};
@@ -18,9 +20,7 @@ use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Delivery, Job};
 use ringwork_core::module::store::KeyRange;
-use ringwork_core::wire::{Wire, stored};
 use ringwork_platform::time::Moment;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,14 +34,9 @@ const ROUND_ROWS_MAX: usize = 512;
 const ROUND_WITHIN: Duration = Duration::from_millis(50);
 /// A deletion removes the timers of its key in one entry.
 const DELETED_TIMERS_MAX: usize = 10_000;
+const FAILED_BEAT_PAUSE_MS: u64 = 1000;
 /// After a failed read, all jobs are looked at again.
 const RESCAN_AFTER_MS: u64 = 1000;
-
-/// The value of a job's row.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct StoredJob(pub(crate) Job);
-
-impl Wire for StoredJob {}
 
 /// The jobs of an index before `row` have been started, and none after it is due before `due_ms`.
 #[derive(Default)]
@@ -55,8 +50,13 @@ fn due(index: &[u8]) -> Option<(u64, &[u8])> {
     rows::timed(index).map(|(time_ms, row)| (if index[0] == DUE { time_ms } else { 0 }, row))
 }
 
-/// The message with the result of an effect, if it has one. The error says why the attempt has failed.
-pub(crate) type Attempted = Result<Option<Action>, String>;
+/// How an attempt has ended.
+pub(crate) enum Attempted {
+    /// The message with the result of an effect, if it has one. The error says why the attempt has failed.
+    Alone(Result<Option<Action>, String>),
+    /// The job is the first message of a queue.
+    InBatch(Result<Delivered, EntityError>),
+}
 
 struct Running {
     accounts: Accounts,
@@ -164,7 +164,12 @@ pub(crate) async fn deliver(caller: &Arc<Caller>, action: Action, identity: Iden
 }
 
 fn job_in(value: Option<Bytes>) -> Result<Option<Job>, EntityError> {
-    Ok(value.as_deref().map(crate::store::disk::parse).transpose()?.map(|StoredJob(job)| job))
+    Ok(value.as_deref().map(StoredJob::parse).transpose()?.map(|stored| stored.job))
+}
+
+/// The job with one more attempt. One that is started at once may be due later by this leader's clock.
+pub(super) fn counted(job: Job) -> Job {
+    job.due_ms().and_then(|due_ms| job.claimed(due_ms)).unwrap_or(job)
 }
 
 impl Leader {
@@ -173,6 +178,10 @@ impl Leader {
         let due_ms = self.jobs.at_once.due_ms.min(self.jobs.later.due_ms);
         let due_ms = if self.jobs.may_resume { 0 } else { due_ms };
         if self.jobs.shares.is_full() || self.is_restoring() { u64::MAX } else { due_ms }
+    }
+
+    pub(super) fn stored_job(&self, row: &[u8]) -> Result<Option<StoredJob>, EntityError> {
+        self.pending.get(row)?.as_deref().map(StoredJob::parse).transpose()
     }
 
     /// Whether a job has neither ended nor been replaced.
@@ -197,13 +206,14 @@ impl Leader {
         &self,
         address: &Address,
         job: &Job,
+        beat: Option<Beat>,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         let row = address.job(job);
         self.remove_job(row.clone(), changes)?;
         if job.action().is_some() {
             changes.extend(rows::indexes_of(&row, job).map(|index| (index, Some(Bytes::new()))));
-            changes.insert(row, Some(stored(&StoredJob(job.clone()))?.into()));
+            changes.insert(row, Some(StoredJob { job: job.clone(), beat }.encode()?));
         }
         Ok(())
     }
@@ -231,8 +241,21 @@ impl Leader {
 
     pub(super) fn replace_job(&mut self, address: &Address, job: Job) -> Result<(), EntityError> {
         let mut changes = Changes::new();
-        if self.has_job(address, &job)? {
-            self.put_job(address, &job, &mut changes)?;
+        if let Some(before) =
+            self.stored_job(&address.job(&job))?.filter(|before| before.job.id() == job.id())
+        {
+            // A repeating timer that fails is never given up, and waits no longer than for its next beat.
+            let next_ms = before.beat.map(|beat| beat.pass(self.now_ms() + FAILED_BEAT_PAUSE_MS).1.due_ms);
+            let is_earlier =
+                |next_ms: &u64| job.error().is_some() && job.due_ms().is_none_or(|ms| *next_ms < ms);
+            let job = match next_ms.filter(is_earlier) {
+                Some(next_ms) => job.retried(next_ms),
+                None => job,
+            };
+            self.put_job(address, &job, before.beat, &mut changes)?;
+            if job.action().is_none() {
+                self.leave_queue(address, &before.job, &mut changes)?;
+            }
         }
         self.pending.write(changes);
         Ok(())
@@ -392,16 +415,24 @@ impl Leader {
             let Action { name: method, body: arguments, .. } = delivery.action;
             let call =
                 Call { address, method, arguments, user: None, identity: Identity::Timer(Box::new(job)) };
-            self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default() });
+            self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default(), batch: None });
             return Ok(());
         }
 
         let (local, notify) = (self.local.clone(), self.notify.clone());
+        let batch = self.batch_of(&address, &job);
         let task = Background::spawn(async move {
-            let attempted = if local.entities.contains_key(delivery.action.service.as_str()) {
-                deliver(&local.caller, delivery.action, Identity::Message(id)).await.map(|()| None)
-            } else {
-                Box::pin(attempt::run(&local.node, address.entity(), &job)).await
+            let attempted = match batch {
+                Ok(Some(calls)) => Attempted::InBatch(deliver_batch(&local.caller, &job, calls).await),
+                Ok(None) if local.entities.contains_key(delivery.action.service.as_str()) => {
+                    Attempted::Alone(
+                        deliver(&local.caller, delivery.action, Identity::Message(id)).await.map(|()| None),
+                    )
+                }
+                Ok(None) => {
+                    Attempted::Alone(Box::pin(attempt::run(&local.node, address.entity(), &job)).await)
+                }
+                Err(error) => Attempted::Alone(Err(error.to_string())),
             };
             notify(Completion::Job(address, Box::new(job), attempted));
         });
@@ -419,10 +450,17 @@ impl Leader {
             self.jobs.may_resume = !self.jobs.skipped.is_empty();
         }
 
-        // A job that is started at once may be due later by this leader's clock.
-        let counted = attempted.is_err().then(|| job.claimed(job.due_ms()?)).flatten();
-        let job = attempt::concluded(&self.local.node, address.entity(), counted.unwrap_or(job), attempted);
-        if let Err(error) = self.replace_job(&address, job) {
+        let ended = match attempted {
+            Attempted::InBatch(result) => self.end_batch(&address, job, result),
+            Attempted::Alone(result) => {
+                let job = if result.is_err() { counted(job) } else { job };
+                self.replace_job(
+                    &address,
+                    attempt::concluded(&self.local.node, address.entity(), job, result),
+                )
+            }
+        };
+        if let Err(error) = ended {
             self.rescan_later(&error);
         }
     }

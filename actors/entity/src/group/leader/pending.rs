@@ -5,24 +5,25 @@
 
 use super::expiring::Expiring;
 use crate::call::protocol::{Answer, Read, ReplyTo};
+use crate::group::scan::SharedScan;
 use crate::raft::{Replica, Ticket};
-use crate::store::disk::Table;
-use crate::store::rows::Address;
+use crate::store::disk::{Table, parse};
+use crate::store::rows::{Address, ELEMENT};
+use crate::store::view::{Changes, View};
 use bytes::Bytes;
 use ringwork_core::knobs;
 use ringwork_core::module::store::{KeyRange, StoreError};
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::{WireError, codec};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use ringwork_core::wire::{Wire, WireError, codec};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
 
 /// An entry takes no further call beyond this size.
 const ENTRY_BYTES: usize = 256 * 1024;
 /// Beyond these, a group refuses calls.
 const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 const WAITING_MAX: usize = 4096;
-
-/// Rows that are stored together. `None` removes one.
-pub(super) type Changes = BTreeMap<Bytes, Option<Bytes>>;
 
 /// The content of an entry.
 pub(crate) type EntryRows = Vec<(Blob, Option<Blob>)>;
@@ -32,6 +33,7 @@ pub(super) enum Deferred {
     Read(Read, ReplyTo),
     /// Begins the `async` method that has locked this key.
     Begin(Address),
+    Scan(Arc<SharedScan>),
 }
 
 /// What becomes one entry.
@@ -48,13 +50,15 @@ pub(super) struct Batch {
 
 pub(super) struct Pending {
     pub(super) stored: Table,
+    pub(super) elements: Rc<View>,
     pub(super) expiring: Expiring,
     batches: VecDeque<Batch>,
 }
 
 impl Pending {
     pub(super) fn new(stored: Table) -> Self {
-        Self { stored, expiring: Expiring::default(), batches: VecDeque::new() }
+        let elements = Rc::new(View::new(stored.clone()));
+        Self { stored, elements, expiring: Expiring::default(), batches: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -75,6 +79,15 @@ impl Pending {
         self.unstored(row).map_or_else(|| self.stored.get(row), |value| Ok(value.clone()))
     }
 
+    pub(super) fn read<T: Wire>(&self, row: &[u8]) -> Result<Option<T>, StoreError> {
+        self.get(row)?.as_deref().map(parse).transpose()
+    }
+
+    /// The same, as if `changes` were written.
+    pub(super) fn read_after<T: Wire>(&self, changes: &Changes, row: &[u8]) -> Result<Option<T>, StoreError> {
+        changes.get(row).map_or_else(|| self.read(row), |value| value.as_deref().map(parse).transpose())
+    }
+
     /// Up to `most` stored rows of a range and all that wait, of which some may have been removed.
     pub(super) fn candidates(&self, range: &KeyRange, most: usize) -> Result<BTreeSet<Bytes>, StoreError> {
         let waiting = self.batches.iter().flat_map(|batch| batch.changes.range::<[u8], _>(range.bounds()));
@@ -93,7 +106,13 @@ impl Pending {
         if changes.is_empty() {
             return;
         }
-        changes.iter().filter(|(_, value)| value.is_some()).for_each(|(row, _)| self.expiring.add(row));
+        for (row, value) in &changes {
+            if row.first() == Some(&ELEMENT) {
+                self.elements.waiting.borrow_mut().insert(row.clone(), value.clone());
+            } else if value.is_some() {
+                self.expiring.add(row);
+            }
+        }
 
         let batch = self.open(knobs::bound("KiB of an entry", ENTRY_BYTES / 1024) * 1024);
         for (row, value) in changes {
@@ -153,7 +172,13 @@ impl Pending {
 
     /// To be called when the round has been stored.
     pub(super) fn take_stored(&mut self) -> Option<Batch> {
-        self.batches.pop_front_if(|batch| batch.is_committed)
+        let batch = self.batches.pop_front_if(|batch| batch.is_committed)?;
+        for row in
+            batch.changes.keys().filter(|row| row.first() == Some(&ELEMENT) && self.unstored(row).is_none())
+        {
+            self.elements.waiting.borrow_mut().remove(row);
+        }
+        Some(batch)
     }
 
     pub(super) fn take_all(&mut self) -> Changes {

@@ -1,12 +1,13 @@
 //! Recognizes repeated calls and messages, and removes receipts and events when their time is over.
 
 use super::Leader;
-use super::pending::{Changes, Pending};
+use super::pending::Pending;
 use crate::call::inner_calls::Head;
 use crate::call::protocol::{Call, Fault, Identity};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::{self, Address, CALL_RECEIPT, EXPIRY, HORIZON, MESSAGE_RECEIPT, join};
+use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::knobs;

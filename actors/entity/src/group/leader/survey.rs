@@ -3,13 +3,17 @@
 
 use super::Leader;
 use crate::group::node_state::NodeState;
-use crate::store::disk::{GroupId, Table};
+use crate::store::disk::{GroupId, Table, parse};
+use crate::store::jobs::Queue;
 use crate::store::rows::{self, Address};
 use ringwork_cluster::context::backlog::Backlog;
 use ringwork_core::module::store::{KeyRange, StoreError};
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
@@ -21,12 +25,19 @@ pub(super) struct Survey {
     next_at: Moment,
     has_seen_names: bool,
     had_backlog: bool,
+    /// No message has waited behind another one since the last survey began.
+    has_no_queues: Arc<AtomicBool>,
 }
 
 impl Survey {
     /// A restore brings other rows. They are in the store by the next survey.
     pub(super) fn look_again(&mut self, now: Moment) {
         (self.has_seen_names, self.next_at) = (false, now + SURVEY_EVERY);
+        self.note_queue();
+    }
+
+    pub(super) fn note_queue(&self) {
+        self.has_no_queues.store(false, Relaxed);
     }
 }
 
@@ -43,14 +54,19 @@ impl Leader {
         let counts =
             std::mem::replace(&mut self.survey.had_backlog, !waiting.is_empty()) || !waiting.is_empty();
         let seeks_names = !self.survey.has_seen_names || locked(&self.local.strangers).contains_key(&group);
-        if !counts && !seeks_names {
+        let has_no_queues = self.survey.has_no_queues.clone();
+        let counts_queues = !has_no_queues.swap(true, Relaxed);
+        if !counts && !counts_queues && !seeks_names {
             return;
         }
 
         let (local, rows) = (self.local.clone(), self.pending.stored.snapshot());
         let survey = move || {
             // Reads for calls and jobs report any error.
-            if let Ok(backlog) = backlog(&rows, &waiting, now_ms) {
+            if let Ok(mut backlog) = backlog(&rows, &waiting, now_ms) {
+                if counts_queues && add_queues(&rows, now_ms, &mut backlog).unwrap_or(true) {
+                    has_no_queues.store(false, Relaxed);
+                }
                 local.node.note_backlog("entities", group, backlog);
             }
             if seeks_names {
@@ -72,6 +88,21 @@ fn backlog(rows: &Table, waiting: &[KeyRange], now_ms: u64) -> Result<Backlog, S
         })?;
     }
     Ok(backlog)
+}
+
+/// Counts the messages that wait behind another one, and returns whether there are any.
+fn add_queues(rows: &Table, now_ms: u64, backlog: &mut Backlog) -> Result<bool, StoreError> {
+    let (before, mut queues) = (backlog.jobs, 0);
+    rows.scan(&KeyRange::prefix(&[rows::QUEUE]), |row, value| {
+        let queue = parse::<Queue>(value).ok().filter(|queue| !queue.waiting.is_empty());
+        if let Some((queue, address)) = queue.zip(Address::of_row(row)) {
+            backlog.add(address.entity(), address.key().as_bytes(), now_ms.saturating_sub(queue.sent_ms));
+            backlog.jobs += queue.waiting.end - queue.waiting.start - 1;
+        }
+        queues += 1;
+        queues < COUNTED_MAX
+    })?;
+    Ok(backlog.jobs > before || queues >= COUNTED_MAX)
 }
 
 fn note_strangers(local: &NodeState, group: GroupId, rows: &Table) -> Result<(), StoreError> {

@@ -5,12 +5,13 @@ use crate::call::protocol::{Fault, Read, ReplyTo, Request, RestoreStep, Task};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{self, GroupId};
+use crate::store::jobs::needs_upgrade;
 use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use ringwork_cluster::backup::{Page, rows};
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::{Wire, codec, from_stored, stored};
+use ringwork_core::wire::{Wire, WireError, codec, from_stored, stored};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,27 @@ pub(crate) const EMPTY: &str = "empty";
 pub(crate) struct Item(pub(crate) Blob, pub(crate) Blob);
 
 impl Wire for Item {}
+
+/// Earlier releases would not understand the row. They refuse this version.
+#[derive(Serialize, Deserialize)]
+struct LaterItem(Item);
+
+impl Wire for LaterItem {
+    const VERSION: u16 = 2;
+}
+
+impl Item {
+    fn encode(self) -> Result<Vec<u8>, WireError> {
+        if needs_upgrade(&self.0, &self.1) { stored(&LaterItem(self)) } else { stored(&self) }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        match from_stored(bytes) {
+            Err(WireError::Version(_)) => from_stored(bytes).map(|LaterItem(item)| item),
+            read => read,
+        }
+    }
+}
 
 /// Waits for all groups, also if one fails.
 async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
@@ -71,7 +93,7 @@ pub(crate) async fn read(
         for (row, value) in
             found.rows.into_iter().filter(|(row, _)| row[0] != HORIZON || row[1] == MESSAGE_RECEIPT)
         {
-            rows::put(&mut items, &row, &stored(&Item(row.clone(), value))?);
+            rows::put(&mut items, &row, &Item(row.clone(), value).encode()?);
         }
         (page.rows, page.next) = (items.into(), found.next);
         return Ok(page);
@@ -101,7 +123,7 @@ pub(crate) async fn write(local: &NodeState, backup: &str, items: Vec<Bytes>) ->
     let caller = &local.caller;
     let mut by_group: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
     for item in items {
-        let Item(row, value) = from_stored(&item)?;
+        let Item(row, value) = Item::decode(&item)?;
         EntityError::limit(
             "bytes in the key of a row",
             row.len(),

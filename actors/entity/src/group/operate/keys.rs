@@ -1,12 +1,15 @@
 //! Lists the keys of an entity, and shows or repairs one.
 
 use crate::call::caller::{Caller, WITHIN};
+use crate::call::inspect::{self, ElementPage, WantedElements};
+use crate::call::method::ELEMENTS;
 use crate::call::protocol::{Call, Identity, Read, Task};
 use crate::error::EntityError;
 use crate::store::disk::{GroupId, parse};
-use crate::store::rows::{self, Address};
+use crate::store::rows::{self, Address, Collections};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,6 +38,28 @@ pub(crate) struct EntityKey {
     newest_event: u64,
     /// The names of the first thousand.
     timers: Vec<String>,
+    /// The fields of the type `Map` or `Log` that have rows.
+    collections: Vec<KeyCollection>,
+}
+
+/// A collection of a key.
+#[derive(Serialize, JsonSchema)]
+struct KeyCollection {
+    field: String,
+    /// `map` or `log`.
+    kind: &'static str,
+    elements: u64,
+    bytes: u64,
+}
+
+/// A key with collections.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LargeKey {
+    pub(crate) entity: String,
+    pub(crate) key: String,
+    pub(crate) group: GroupId,
+    /// Of its state and its elements, rounded down by up to 6 %.
+    pub(crate) bytes: u64,
 }
 
 impl EntityKey {
@@ -78,15 +103,55 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
     let timers: Vec<Blob> =
         caller.read(group, Read::Keys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
 
+    let shown = state.as_deref().map(crate::call::state::shown).unwrap_or_default();
+    let listed: Option<Blob> = caller.read(group, Read::Row(Blob(address.collections()))).await?;
+    let listed: Collections = listed.as_deref().map(parse).transpose()?.unwrap_or_default();
+    let collections =
+        inspect::collections(&shown, "").into_iter().filter(|(_, it)| listed.ids.contains(&it.id));
+    let collections = collections.map(|(field, it)| KeyCollection {
+        field,
+        kind: it.shape.name(),
+        elements: it.count,
+        bytes: it.bytes,
+    });
+
     Ok(EntityKey {
+        collections: collections.collect(),
         group,
         leader: caller.known_leader(group).map(|node| caller.names(&[node])),
-        state: state.as_deref().map(crate::call::state::shown).unwrap_or_default(),
+        state: shown,
         version: state.as_deref().map(|state| crate::call::state::split(state).0),
         bytes: state.map_or(0, |state| state.len()),
         newest_event: newest.as_deref().map_or(Ok(0), parse)?,
         timers: timers.iter().map(|row| String::from_utf8_lossy(&row[name_at..]).into_owned()).collect(),
     })
+}
+
+pub(crate) async fn elements(
+    caller: &Arc<Caller>,
+    address: Address,
+    wanted: &WantedElements,
+) -> Result<ElementPage, EntityError> {
+    let (group, arguments) = (caller.group_of(&address), codec::encode(wanted)?.into());
+    let call = Call { address, method: ELEMENTS.to_owned(), arguments, user: None, identity: Identity::Read };
+    let json = caller.run(group, Task::Call(call), WITHIN).await?;
+    serde_json::from_slice(&json).map_err(|error| EntityError::Failed(error.to_string()))
+}
+
+pub(crate) async fn largest(caller: &Arc<Caller>, most: usize) -> Result<Vec<LargeKey>, EntityError> {
+    let read = |group| {
+        caller.read(group, Read::Keys { prefix: vec![rows::SIZE].into(), from: Blob::default(), most })
+    };
+    let mut found: Vec<Blob> =
+        stream::iter(caller.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_concat().await?;
+    found.sort();
+
+    let described = |row: &Blob| {
+        let (address, (inverted, _)) = Address::of_row(row).zip(rows::timed(row))?;
+        let (entity, key) = (address.entity().to_owned(), address.key().to_owned());
+        Some(LargeKey { entity, key, group: caller.group_of(&address), bytes: !inverted })
+    };
+    Ok(found.iter().take(most).filter_map(described).collect())
 }
 
 /// Runs one of the methods of operators. It waits for its turn like any other call.

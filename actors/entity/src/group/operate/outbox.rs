@@ -3,8 +3,7 @@
 use crate::call::caller::{Caller, WITHIN};
 use crate::call::protocol::{Read, Task};
 use crate::error::EntityError;
-use crate::group::leader::StoredJob;
-use crate::store::disk::parse;
+use crate::store::jobs::StoredJob;
 use crate::store::rows::{Address, FAILING};
 use futures_util::future::try_join_all;
 use ringwork_core::module::outbox::Job;
@@ -31,7 +30,7 @@ pub(crate) async fn failing(
                 indexes.iter().map(|index| caller.read::<Option<Blob>>(group, Read::Row(index[1..].into())));
             for (index, row) in indexes.iter().zip(try_join_all(rows).await?) {
                 let Some((address, row)) = Address::of_row(index).zip(row) else { continue };
-                let StoredJob(job) = parse(&row)?;
+                let job = StoredJob::parse(&row)?.job;
                 found.extend(wanted(&job).then(|| (address.entity().to_owned(), job)));
             }
         }

@@ -1,7 +1,7 @@
 //! Asks all nodes for their replicas, to show the groups, and to restart those that have lost their majority for good.
 
 use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::{Order, ReplicaStatus, Request};
+use crate::call::protocol::{Order, ReplicaStatus, Request, SKIPPED_TERMS};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::raft::message::{Config, ReplicaId};
@@ -17,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A recovered group skips the terms that its lost replicas may have used.
-const SKIPPED_TERMS: u64 = 1_000_000;
 
 /// One group of entities.
 #[derive(Serialize, Deserialize, JsonSchema)]

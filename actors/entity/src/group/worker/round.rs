@@ -197,6 +197,7 @@ impl GroupWorker {
             leader.advance(replica, input)?;
             let due_in =
                 Duration::from_millis(leader.next_due_ms().saturating_sub(self.local.node.clock.wall_ms()));
+            let due_in = if leader.has_steps() { Duration::ZERO } else { due_in };
             next_tick = next_tick.min(due_in.max(ACTIVE_TICK / 2));
         }
         replica.pass_on(group.leader.as_ref().is_none_or(Leader::is_drained), input.now);

@@ -1,0 +1,169 @@
+//! Reads the methods with `#[index]`, and writes their terms, queries and routes.
+
+use crate::parse::{self, Entity, named, require};
+use proc_macro2::TokenStream;
+use quote::{ToTokens, quote, quote_spanned};
+use syn::ext::IdentExt;
+use syn::parse::ParseStream;
+use syn::spanned::Spanned;
+use syn::{
+    Attribute, Error, GenericArgument, Ident, ImplItemFn, Meta, PathArguments, ReceiverKind, Result,
+    ReturnType, Type,
+};
+
+const NAME_BYTES_MAX: usize = 64;
+/// A method that returns one of these has any number of terms.
+const CONTAINERS: [&str; 4] = ["Option", "Vec", "BTreeSet", "HashSet"];
+
+pub(crate) struct Index {
+    ident: Ident,
+    version: u32,
+    conditions: Vec<Attribute>,
+    summary: String,
+    term: Type,
+    has_one_term: bool,
+    pub(crate) permission: Option<String>,
+}
+
+fn element_of(kind: &Type) -> Option<&Type> {
+    match kind {
+        Type::Array(array) => Some(&array.elem),
+        Type::Group(group) => element_of(&group.elem),
+        Type::Path(path) => {
+            let last =
+                path.path.segments.last().filter(|last| CONTAINERS.iter().any(|name| last.ident == name))?;
+            let PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
+            let GenericArgument::Type(element) = arguments.args.first()? else { return None };
+            let is_bytes = last.ident == "Vec" && element.to_token_stream().to_string() == "u8";
+            (!is_bytes).then_some(element)
+        }
+        _ => None,
+    }
+}
+
+pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn) -> Result<Index> {
+    let (signature, attributes) = (&function.sig, &function.attrs);
+    let ident = signature.ident.clone();
+    let version = match attribute.meta {
+        Meta::Path(_) => Ok(1),
+        _ => attribute.parse_args_with(|input: ParseStream| {
+            require(input.parse::<Ident>()? == "version", attribute, "")?;
+            parse::version(input)
+        }),
+    };
+    let version =
+        version.map_err(|_| Error::new(attribute.span(), "write `#[index]`, or `#[index(version = 2)]`"))?;
+
+    let form = "an index is `fn name(&self) -> Term`, and may return an `Option` or a `Vec` of owned terms";
+    let ReturnType::Type(_, returned) = &signature.output else { return Err(Error::new(ident.span(), form)) };
+    let reads = signature.receiver().is_some_and(|it| matches!(it.kind, ReceiverKind::Reference(_, _, None)));
+    let is_plain =
+        signature.inputs.len() == 1 && signature.asyncness.is_none() && signature.generics.params.is_empty();
+    require(reads && is_plain && parse::owned(returned.to_token_stream(), returned).is_ok(), &ident, form)?;
+    require(ident.to_string().len() <= NAME_BYTES_MAX, &ident, "the name of an index has up to 64 bytes")?;
+    let advice = "a renamed index is built again: remove `#[formerly]`";
+    require(named(attributes, "formerly").next().is_none(), &ident, advice)?;
+
+    Ok(Index {
+        version,
+        conditions: named(attributes, "cfg").cloned().collect(),
+        summary: parse::summary(attributes).unwrap_or_else(|| ident.to_string()),
+        term: element_of(returned).unwrap_or(returned).clone(),
+        has_one_term: element_of(returned).is_none(),
+        permission: named(attributes, "route").next().map(|it| parse::permission(it, false)).transpose()?,
+        ident,
+    })
+}
+
+impl Index {
+    fn described(&self, entity: &Entity) -> TokenStream {
+        let (name, version) = (self.ident.unraw().to_string(), self.version);
+        // The compiler's spacing is not part of the type.
+        let term = self.term.to_token_stream().to_string().replace(char::is_whitespace, "");
+        let converted = entity.conversions.keys().last().unwrap_or(&0);
+        let definition = format!("{version} {converted} {term}");
+        quote!(__ringwork::internal::Index::new(#name, #definition))
+    }
+
+    fn fields(&self) -> Vec<&Type> {
+        if let Type::Tuple(tuple) = &self.term { tuple.elems.iter().collect() } else { vec![&self.term] }
+    }
+}
+
+/// The items of `impl Entity`.
+pub(crate) fn terms(entity: &Entity) -> TokenStream {
+    let (mut listed, mut added) = (Vec::new(), Vec::new());
+    for index in &entity.indexes {
+        let (Index { ident, conditions, term, .. }, described) = (index, index.described(entity));
+        let found =
+            if index.has_one_term { quote!([Self::#ident(state)]) } else { quote!(Self::#ident(state)) };
+        let add = quote_spanned!(term.span()=> add_terms::<#term>);
+        listed.push(quote!(#(#conditions)* #described));
+        added.push(quote!(#(#conditions)* #described.#add(#found, terms)?;));
+    }
+
+    quote! {
+        const INDEXES: &'static [__ringwork::internal::Index] = &[#(#listed),*];
+
+        fn add_terms(
+            state: &Self,
+            terms: &mut ::std::vec::Vec<::std::vec::Vec<u8>>,
+        ) -> ::core::result::Result<(), __ringwork::internal::EntityError> {
+            #(#added)*
+            ::core::result::Result::Ok(())
+        }
+    }
+}
+
+/// The type that `Entities::index` returns.
+pub(crate) fn queries(entity: &Entity) -> Option<TokenStream> {
+    let state = &entity.state;
+    let methods = entity.indexes.iter().map(|index| {
+        let Index { ident, conditions, summary, term, .. } = index;
+        let (described, fields) = (index.described(entity), index.fields());
+        quote! {
+            #(#conditions)*
+            #[doc = #summary]
+            pub fn #ident(&self) -> __ringwork::internal::IndexQuery<#term, (#(#fields,)*)> {
+                __ringwork::internal::query(&self.0, ::core::option::Option::Some(#described))
+            }
+        }
+    });
+
+    entity.indexes.first()?;
+    Some(quote! {
+        pub struct __Indexes(__ringwork::internal::Entities<#state>);
+
+        impl __Indexes {
+            #(#methods)*
+        }
+
+        impl __ringwork::internal::Indexed for #state {
+            type Indexes = __Indexes;
+
+            fn indexes(entities: __ringwork::internal::Entities<Self>) -> __Indexes {
+                __Indexes(entities)
+            }
+        }
+    })
+}
+
+/// The item of `impl Registered`.
+pub(crate) fn routes(entity: &Entity) -> TokenStream {
+    let routes = entity.indexes.iter().filter_map(|index| {
+        let Index { conditions, summary, term, .. } = index;
+        let permission = format!("{}.{}", entity.name, index.permission.as_ref()?);
+        let (described, fields) = (index.described(entity), index.fields());
+        Some(quote! {
+            #(#conditions)*
+            __ringwork::internal::IndexRoute::of::<#term>(
+                #described,
+                #permission,
+                #summary,
+                const { &[#(__ringwork::internal::TermField::of::<#fields>()),*] },
+                |generator| __ringwork::Type::<#term>::OF.schema(generator),
+            )
+        })
+    });
+    quote!(const INDEX_ROUTES: &'static [__ringwork::internal::IndexRoute] = &[#(#routes),*];)
+}

@@ -1,0 +1,78 @@
+//! What the state of a key has in place of a collection.
+
+use memchr::memmem::Finder;
+use std::fmt;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+const PREFIX: &str = "<rows of ";
+const TEXT_BYTES_MAX: usize = 160;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Shape {
+    Map,
+    Log,
+}
+
+impl Shape {
+    pub(crate) fn name(self) -> &'static str {
+        if self == Self::Map { "map" } else { "log" }
+    }
+}
+
+/// It is written as a text, so it is the same in each format, and can be found without the type of the state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Handle {
+    pub(crate) shape: Shape,
+    /// See [`crate::call::fields::encoding_of`]; 0 for a log.
+    pub(crate) key_type: u64,
+    /// A random number that its rows begin with; 0 while it has none.
+    pub(crate) id: u64,
+    /// The number of a log's first element.
+    pub(crate) first: u64,
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+    /// Rises with each call that changes an element. So equal states have equal elements.
+    pub(crate) revision: u64,
+}
+
+impl fmt::Display for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { shape, key_type, id, first, count, bytes, revision } = self;
+        write!(f, "{PREFIX}{} {key_type} {id} {first} {count} {bytes} {revision}>", shape.name())
+    }
+}
+
+impl Handle {
+    pub(crate) const fn empty(shape: Shape) -> Self {
+        Self { shape, key_type: 0, id: 0, first: 0, count: 0, bytes: 0, revision: 0 }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut words = text.strip_prefix(PREFIX)?.strip_suffix('>')?.split(' ');
+        let name = words.next()?;
+        let shape = [Shape::Map, Shape::Log].into_iter().find(|shape| shape.name() == name)?;
+
+        let mut next = || words.next()?.parse().ok();
+        Some(Self {
+            shape,
+            key_type: next()?,
+            id: next()?,
+            first: next()?,
+            count: next()?,
+            bytes: next()?,
+            revision: next()?,
+        })
+    }
+
+    /// The handles in an encoded state, with their places. A user's text can look like one, so only ids count that the
+    /// key's list of collections has.
+    pub(crate) fn find_in(state: &[u8]) -> impl Iterator<Item = (Range<usize>, Self)> {
+        static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(PREFIX));
+        FINDER.find_iter(state).filter_map(|start| {
+            let end =
+                start + 1 + state[start..].iter().take(TEXT_BYTES_MAX).position(|byte| *byte == b'>')?;
+            Some((start..end, Self::parse(str::from_utf8(&state[start..end]).ok()?)?))
+        })
+    }
+}

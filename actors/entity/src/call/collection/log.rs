@@ -1,0 +1,170 @@
+//! A list that grows at its end, and whose elements are rows.
+
+use super::elements::{BothEnds, Elements};
+use super::handle::{Handle, Shape};
+use super::scope;
+use crate::call::entity::Value;
+use crate::call::fields::whole;
+use crate::store::rows::between;
+use bytes::Bytes;
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::module::store::Direction;
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::{Bound, Range, RangeBounds};
+
+/// A history or a queue in the state of an entity. A call reads and writes only the elements that it uses.
+///
+/// Elements are numbered from 0, and keep their numbers. One that cannot be read fails the call, and so does going past
+/// a limit.
+pub struct Log<T>(Elements, PhantomData<fn() -> T>);
+
+impl<T> Default for Log<T> {
+    fn default() -> Self {
+        Self(Elements::new(Handle::empty(Shape::Log)), PhantomData)
+    }
+}
+
+impl<T> fmt::Debug for Log<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Log").field("len", &self.0.len()).finish_non_exhaustive()
+    }
+}
+
+fn key(number: u64) -> Bytes {
+    number.ordered().into()
+}
+
+impl<T: Value> Log<T> {
+    /// The number of elements. It reads none.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether it has no element.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The numbers of its elements. The next one gets the end of this range.
+    pub fn numbers(&self) -> Range<u64> {
+        let Handle { first, count, .. } = self.0.handle.get();
+        first..first + count
+    }
+
+    /// Adds an element at the end, and returns its number.
+    pub fn push(&mut self, element: T) -> u64 {
+        let number = self.numbers().end;
+        self.0.put(key(number), None, Some(self.0.encode(element)));
+        number
+    }
+
+    /// A copy of the element. To change it, use [`Self::update`].
+    pub fn get(&self, number: u64) -> Option<T> {
+        self.encoded(number).map(|element| self.0.decode(&element))
+    }
+
+    /// Changes an element, and returns what `change` does; `None` if there is no such number.
+    pub fn update<R>(&mut self, number: u64, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+        self.encoded(number).map(|stored| self.0.update(key(number), &stored, change))
+    }
+
+    /// Removes the oldest element, and returns it.
+    pub fn pop_front(&mut self) -> Option<T> {
+        let number = self.numbers().start;
+        let before = self.encoded(number)?;
+        self.0.put(key(number), Some(&before), None);
+        self.0.handle.get_mut().first += 1;
+        Some(self.0.decode(&before))
+    }
+
+    /// Removes all elements, however many there are. The numbers go on. The space is freed in the background.
+    pub fn clear(&mut self) {
+        self.0 = Elements::new(Handle { first: self.numbers().end, ..Handle::empty(Shape::Log) });
+    }
+
+    /// The elements with their numbers, the oldest first. They are read as the iterator is used, also with `rev`.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, T)> {
+        self.range(..)
+    }
+
+    /// Like [`Self::iter`], for a range of numbers.
+    pub fn range(&self, numbers: impl RangeBounds<u64>) -> impl DoubleEndedIterator<Item = (u64, T)> {
+        let mut left = self.numbers();
+        left.start = left.start.max(match numbers.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(start) => start.saturating_add(1),
+            Bound::Unbounded => 0,
+        });
+        left.end = left.end.min(match numbers.end_bound() {
+            Bound::Included(end) => end.saturating_add(1),
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        });
+
+        let mut rows = self.0.range(between(key(left.start), key(left.end)));
+        BothEnds(move |direction| {
+            let number = if direction == Direction::Ascending { left.next() } else { left.next_back() }?;
+            let row = rows.next_in(direction).filter(|(key, _)| whole(key) == Some(number));
+            Some((number, self.0.decode(&self.present(number, row).1)))
+        })
+    }
+
+    fn encoded(&self, number: u64) -> Option<Bytes> {
+        self.numbers().contains(&number).then(|| self.present(number, self.0.get(&key(number))))
+    }
+
+    fn present<R>(&self, number: u64, row: Option<R>) -> R {
+        self.0.readable(row.ok_or_else(|| format!("number {number} is missing")))
+    }
+}
+
+impl<T: Value> Extend<T> for Log<T> {
+    fn extend<I: IntoIterator<Item = T>>(&mut self, elements: I) {
+        elements.into_iter().for_each(|element| _ = self.push(element));
+    }
+}
+
+impl<T: Value> FromIterator<T> for Log<T> {
+    fn from_iter<I: IntoIterator<Item = T>>(elements: I) -> Self {
+        let mut log = Self::default();
+        log.extend(elements);
+        log
+    }
+}
+
+impl<T> Serialize for Log<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+impl<'de, T: Value> Deserialize<'de> for Log<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scope::current().map_err(D::Error::custom)?;
+        deserializer.deserialize_any(HandleOrList(Self::default()))
+    }
+}
+
+struct HandleOrList<T>(Log<T>);
+
+impl<'de, T: Value> Visitor<'de> for HandleOrList<T> {
+    type Value = Log<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(Log(Elements::open(text, Shape::Log).map_err(E::custom)?, PhantomData))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self::Value, A::Error> {
+        while let Some(element) = elements.next_element()? {
+            self.0.push(element);
+        }
+        Ok(self.0)
+    }
+}

@@ -1,0 +1,189 @@
+//! A sorted map whose entries are rows.
+
+use super::elements::{BothEnds, Elements};
+use super::handle::{Handle, Shape};
+use super::scope;
+use crate::call::entity::Value;
+use crate::call::fields::{Fields, encoding_of, storable, whole};
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::module::store::KeyRange;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::RangeBounds;
+
+/// A sorted map in the state of an entity. A call reads and writes only the entries that it uses.
+///
+/// A key is a number, `bool`, `String`, `Vec<u8>`, time, or an option or tuple of these. An entry that cannot be read
+/// fails the call, and so does going past a limit.
+pub struct Map<K, V>(Elements, PhantomData<fn() -> (K, V)>);
+
+impl<K, V> Default for Map<K, V> {
+    fn default() -> Self {
+        Self(Elements::new(Handle { key_type: encoding_of::<K>(), ..Handle::empty(Shape::Map) }), PhantomData)
+    }
+}
+
+impl<K, V> fmt::Debug for Map<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Map").field("len", &self.0.len()).finish_non_exhaustive()
+    }
+}
+
+impl<K: Ordered, V: Value> Map<K, V> {
+    /// The number of entries. It reads none.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// A copy of the value. To change it, use [`Self::update`].
+    pub fn get<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Option<V> {
+        self.0.get(&key.to_owned().ordered()).map(|value| self.0.decode(&value))
+    }
+
+    /// Whether it has this key.
+    pub fn contains_key<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> bool {
+        self.0.get(&key.to_owned().ordered()).is_some()
+    }
+
+    /// Sets a value, and returns the one that it replaces.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let (key, value) = (storable(&key), self.0.encode(value));
+        let before = self.0.get(&key);
+        self.0.put(key.into(), before.as_deref(), Some(value));
+        before.map(|value| self.0.decode(&value))
+    }
+
+    /// Changes a value, and returns what `change` does; `None` if there is no such key.
+    pub fn update<Q: ToOwned<Owned = K> + ?Sized, R>(
+        &mut self,
+        key: &Q,
+        change: impl FnOnce(&mut V) -> R,
+    ) -> Option<R> {
+        let key = key.to_owned().ordered();
+        self.0.get(&key).map(|stored| self.0.update(key.into(), &stored, change))
+    }
+
+    /// The same, but a missing value begins as the default.
+    pub fn update_or_default<R>(&mut self, key: K, change: impl FnOnce(&mut V) -> R) -> R
+    where
+        V: Default,
+    {
+        let key = storable(&key);
+        if let Some(stored) = self.0.get(&key) {
+            return self.0.update(key.into(), &stored, change);
+        }
+
+        let mut value = V::default();
+        let result = change(&mut value);
+        self.0.put(key.into(), None, Some(self.0.encode(value)));
+        result
+    }
+
+    /// Removes an entry, and returns its value.
+    pub fn remove<Q: ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
+        let key = key.to_owned().ordered();
+        let before = self.0.get(&key)?;
+        self.0.put(key.into(), Some(&before), None);
+        Some(self.0.decode(&before))
+    }
+
+    /// Removes all entries, however many there are. Their space is freed in the background.
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// The entries in the order of their keys. They are read as the iterator is used, also with `rev`.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> {
+        self.entries(KeyRange::all())
+    }
+
+    /// Like [`Self::iter`], for a range of keys.
+    pub fn range(&self, keys: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = (K, V)> {
+        let [start, end] =
+            [keys.start_bound(), keys.end_bound()].map(|it| it.map(|key| key.ordered().into()));
+        self.entries(KeyRange { start, end })
+    }
+
+    /// Like [`Self::iter`], for the keys that are tuples with this first field.
+    pub fn prefix<Q: ToOwned<Owned = K::First> + ?Sized>(
+        &self,
+        first: &Q,
+    ) -> impl DoubleEndedIterator<Item = (K, V)> + use<'_, K, V, Q>
+    where
+        K: Fields,
+    {
+        self.entries(KeyRange::prefix(&first.to_owned().ordered()))
+    }
+
+    fn entries(&self, range: KeyRange) -> impl DoubleEndedIterator<Item = (K, V)> {
+        let mut rows = self.0.range(range);
+        BothEnds(move |direction| {
+            let (key, value) = rows.next_in(direction)?;
+            Some((self.0.readable(whole(&key).ok_or("its key has another type")), self.0.decode(&value)))
+        })
+    }
+}
+
+impl<K: Ordered, V: Value> Extend<(K, V)> for Map<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
+        entries.into_iter().for_each(|(key, value)| drop(self.insert(key, value)));
+    }
+}
+
+impl<K: Ordered, V: Value> FromIterator<(K, V)> for Map<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut map = Self::default();
+        map.extend(entries);
+        map
+    }
+}
+
+impl<K, V> Serialize for Map<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+impl<'de, K: Ordered + Value, V: Value> Deserialize<'de> for Map<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scope::current().map_err(D::Error::custom)?;
+        deserializer.deserialize_any(HandleOrEntries(Self::default()))
+    }
+}
+
+struct HandleOrEntries<K, V>(Map<K, V>);
+
+impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
+    type Value = Map<K, V>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        let elements = Elements::open(text, Shape::Map).map_err(E::custom)?;
+        if elements.handle.get().key_type != self.0.0.handle.get().key_type {
+            let why = "the stored keys of a map have another type; add a new map in place of changing it";
+            return if elements.len() == 0 { Ok(self.0) } else { Err(E::custom(why)) };
+        }
+        if let Some(access) = elements.access() {
+            let show = |key: &[u8]| serde_json::to_value(whole::<K>(key)?).ok();
+            access.key_types.borrow_mut().push((elements.handle.get().id, show));
+        }
+        Ok(Map(elements, PhantomData))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
+        while let Some((key, value)) = entries.next_entry()? {
+            self.0.insert(key, value);
+        }
+        Ok(self.0)
+    }
+}

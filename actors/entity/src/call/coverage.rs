@@ -1,0 +1,79 @@
+//! Reads a range of rows from all groups: one request for each node that leads any, and a merge of the answers.
+
+use crate::call::caller::Caller;
+use crate::call::protocol::{Fault, Read, Request, Scan, Scanned, Task};
+use crate::error::EntityError;
+use crate::store::disk::GroupId;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwork_core::wire::blob::Blob;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUESTS_AT_A_TIME: usize = 64;
+/// After this time without an answer, the groups of a node look for other leaders. It doubles with each such timeout.
+const FIRST_PATIENCE: Duration = Duration::from_millis(500);
+/// The index of a new or small group is built within this time, so a query waits for it.
+const BUILD_AWAITED_FOR: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Keeps the first rows of a scan.
+pub(crate) fn keep_first(rows: &mut Vec<Blob>, scan: &Scan) {
+    rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });
+    rows.truncate(scan.most);
+}
+
+/// It sees all calls that have ended before it.
+pub(crate) async fn scan(
+    caller: &Arc<Caller>,
+    scan: &Scan,
+    within: Duration,
+) -> Result<Vec<Blob>, EntityError> {
+    let begun = caller.node.clock.moment();
+    let elapsed = || caller.node.clock.moment().saturating_sub(begun);
+    let (mut open, mut rows, mut patience) = (Vec::from_iter(caller.groups()), Vec::new(), FIRST_PATIENCE);
+
+    loop {
+        caller.require_upgrade("queries")?;
+        let mut by_route = BTreeMap::<_, Vec<GroupId>>::new();
+        for (route, group) in open.iter().filter_map(|group| Some((caller.known_route(*group)?, *group))) {
+            by_route.entry(route).or_default().push(group);
+        }
+
+        let time = patience.min(within.saturating_sub(elapsed()));
+        let requests = Vec::from_iter(by_route.into_iter().map(|((leader, to), groups)| {
+            caller.ask_node::<Scanned>(
+                to,
+                Request::Scan { leader, groups, within: time, scan: scan.clone() },
+                time,
+            )
+        }));
+        let (mut answers, mut unbuilt) = (stream::iter(requests).buffer_unordered(REQUESTS_AT_A_TIME), None);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(scanned) => {
+                    open.retain(|group| !scanned.groups.contains(group));
+                    rows.extend(scanned.rows);
+                    keep_first(&mut rows, scan);
+                    unbuilt = unbuilt.or(scanned.unbuilt);
+                }
+                Err(Fault::Error(error)) => return Err(error),
+                Err(Fault::NoAnswer) => patience = 2 * time,
+                Err(_) => {}
+            }
+        }
+
+        let Some(group) = open.first() else { return Ok(rows) };
+        let left = within.saturating_sub(elapsed() + RETRY_PAUSE);
+        if left.is_zero() || unbuilt.is_some() && elapsed() >= BUILD_AWAITED_FOR {
+            let late = || format!("group {group} has no leader that answers in time");
+            return Err(EntityError::Refused(unbuilt.unwrap_or_else(late)));
+        }
+
+        // Any read finds the present leader of a group, or says why it has none.
+        let reads =
+            Vec::from_iter(open.iter().map(|group| caller.run(*group, Task::Read(Read::Members), left)));
+        stream::iter(reads).buffer_unordered(REQUESTS_AT_A_TIME).try_collect::<Vec<_>>().await?;
+        tokio::time::sleep(if unbuilt.is_some() { 10 * RETRY_PAUSE } else { RETRY_PAUSE }).await;
+    }
+}

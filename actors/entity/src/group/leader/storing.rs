@@ -1,0 +1,124 @@
+//! Turns the outcome of a call into rows.
+
+use super::Leader;
+use crate::call::context::Schedule;
+use crate::call::method::Outcome;
+use crate::call::protocol::{Call, Identity};
+use crate::call::state::shown;
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::jobs::{Beat, Queued};
+use crate::store::rows::Address;
+use crate::store::view::Changes;
+use bytes::Bytes;
+use ringwork_core::internal::shares::Accounts;
+use ringwork_core::module::outbox::{Job, Outgoing, Starter};
+use ringwork_core::wire::blob::Blob;
+use std::time::Duration;
+
+impl Leader {
+    /// Writes all that a call has done, or nothing.
+    pub(super) fn store(&mut self, call: &Call, outcome: Outcome) -> Result<Blob, EntityError> {
+        let Outcome { reply, is_error, state, terms, collected, mut effects, next_beat } = outcome;
+        let address = &call.address;
+        match call.identity {
+            Identity::Read => return Ok(reply),
+            // Nobody would see the error, so the job stays in its outbox.
+            Identity::Message(_) | Identity::Foreign(_) | Identity::Timer(_) if is_error => {
+                return Err(EntityError::Wrong(format!("{} has returned {}", call.method, shown(&reply))));
+            }
+            _ => {}
+        }
+        if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
+            return Err(EntityError::Refused(refusal));
+        }
+
+        let mut changes = Changes::new();
+        self.add_receipt(call, &reply, &mut changes)?;
+        self.add_events(address, &effects, &mut changes)?;
+
+        debug_assert!(!effects.deletes || state.is_none() && terms.0.is_empty(), "a deleted key has nothing");
+        if effects.deletes || state.is_some() {
+            if effects.deletes || collected.is_some() {
+                let created = collected.as_ref().map_or(&[][..], |collected| &collected.created);
+                self.list_collections(address, state.as_deref().unwrap_or_default(), created, &mut changes)?;
+            }
+            self.put_terms(address, terms, &mut changes)?;
+            changes.insert(address.state(), state.map(Bytes::from));
+        }
+
+        if effects.deletes {
+            self.remove_timers(address, &mut changes)?;
+            effects.jobs.retain(|(job, _)| !job.is_timer());
+        } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
+            // Before the jobs of the method, which may replace or cancel it.
+            self.put_job(address, &self.repeated(job, beat)?, Some(beat), &mut changes)?;
+        }
+        if planted(Mutant::SortMessagesById) {
+            effects.jobs.sort_by_key(|(job, _)| job.id());
+        }
+        for (job, schedule) in effects.jobs {
+            self.schedule(address, job, schedule, &mut changes)?;
+        }
+
+        // Nothing fails from here on.
+        if let Some(collected) = collected {
+            self.write_elements(address, *collected, &mut changes);
+        }
+        self.pending.write(changes);
+        if planted(Mutant::RemoveTimerSeparately) {
+            self.pending.cut();
+        }
+        Ok(reply)
+    }
+
+    /// Each beat of a timer has an id of its own.
+    fn repeated(&self, timer: &Job, beat: Beat) -> Result<Job, EntityError> {
+        let id = self.local.caller.new_id();
+        let placeholder = Outgoing::new("", b"-", Some(""), &());
+        let next = Starter::new(id, beat.due_ms).timer(
+            timer.name().clone(),
+            id,
+            Some((Duration::ZERO, placeholder)),
+        );
+        let action = timer.action().cloned().ok_or(EntityError::Unknown)?;
+        Ok(next.map_err(EntityError::Failed)?.answered(beat.due_ms, action))
+    }
+
+    fn schedule(
+        &mut self,
+        address: &Address,
+        job: Job,
+        schedule: Schedule,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let receiver = job.action().map(|action| action.service.as_str());
+        if job.is_timer() && receiver.is_some_and(|receiver| receiver != address.entity()) {
+            return Err(EntityError::Failed("a timer calls its own entity: use `Self::later()`".to_owned()));
+        }
+        if planted(Mutant::SendBeforeCommit) && !job.is_timer() {
+            let accounts = Accounts::of(address.entity(), job.name(), job.action());
+            let _ = self.start_job(address.clone(), job.clone(), accounts);
+        }
+
+        let is_for_entity = receiver.is_some_and(|receiver| self.local.entities.contains_key(receiver));
+        match schedule {
+            Schedule::Strict if !is_for_entity => {
+                Err(EntityError::Failed("only messages to entities have an order: use `send`".to_owned()))
+            }
+            Schedule::Strict => {
+                self.require_upgrade("strict messages")?;
+                self.enqueue(address, Queued { job, is_strict: true }, changes)
+            }
+            // During an upgrade `send` has to go on, and has no order, as before.
+            Schedule::Ordered if is_for_entity && self.upgrade.is_ok() => {
+                self.enqueue(address, Queued { job, is_strict: false }, changes)
+            }
+            Schedule::Repeating(beat) => {
+                self.require_upgrade("repeating timers")?;
+                self.put_job(address, &job, Some(beat), changes)
+            }
+            Schedule::Ordered | Schedule::Independent => self.put_job(address, &job, None, changes),
+        }
+    }
+}

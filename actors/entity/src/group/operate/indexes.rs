@@ -1,0 +1,67 @@
+//! Shows how far the indexes are built, and has them built again.
+
+use crate::call::caller::{Caller, WITHIN};
+use crate::call::protocol::{Read, Task};
+use crate::error::EntityError;
+use crate::group::node_state::NodeState;
+use crate::store::disk::{GroupId, parse};
+use crate::store::indexes::{self, IndexRecord};
+use futures_util::future::{join_all, try_join_all};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// An index of an entity. It answers queries when all groups have built it.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct EntityIndex {
+    pub(crate) entity: String,
+    pub(crate) name: String,
+    pub(crate) built_groups: usize,
+    /// Why one of the others does not get further.
+    pub(crate) obstacle: Option<String>,
+}
+
+async fn record(caller: &Arc<Caller>, group: GroupId, entity: &str) -> Result<IndexRecord, EntityError> {
+    caller.require_upgrade("indexes")?;
+    let read = Task::Read(Read::Row(Blob(indexes::record(entity))));
+    let row: Option<Blob> = codec::decode(&caller.run(group, read, ANSWER_WITHIN).await?)?;
+    Ok(row.as_deref().map(parse).transpose()?.unwrap_or_default())
+}
+
+pub(crate) async fn status(local: &NodeState) -> Vec<EntityIndex> {
+    let kinds = Vec::from_iter(local.entities.values().filter(|kind| !kind.indexes.is_empty()));
+    let records =
+        |entity| join_all(local.caller.groups().map(move |group| record(&local.caller, group, entity)));
+
+    let mut found = Vec::new();
+    for (kind, records) in kinds.iter().zip(join_all(kinds.iter().map(|kind| records(kind.name))).await) {
+        for id in kind.indexes.iter().map(|index| index.id()) {
+            let mut others =
+                records.iter().filter(|it| !it.as_ref().is_ok_and(|it| it.complete.contains(&id)));
+            let built_groups = records.len() - others.clone().count();
+            let obstacle = others.find_map(|record| match record {
+                Ok(record) if record.maintained.contains(&id) => record.obstacle.clone(),
+                Ok(_) => Some("some leaders run a program without it".to_owned()),
+                Err(error) => Some(error.to_string()),
+            });
+            found.push(EntityIndex {
+                entity: kind.present_name.to_owned(),
+                name: id.name,
+                built_groups,
+                obstacle,
+            });
+        }
+    }
+    found
+}
+
+pub(crate) async fn rebuild(caller: &Arc<Caller>, entity: &str) -> Result<(), EntityError> {
+    caller.require_upgrade("indexes")?;
+    let begin = |group| caller.run(group, Task::Reindex(entity.to_owned()), WITHIN);
+    try_join_all(caller.groups().map(begin)).await.map(drop)
+}

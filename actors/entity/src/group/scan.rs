@@ -1,0 +1,87 @@
+//! One node's part of a query. Each leader confirms that it still leads, and adds a snapshot of its rows. When the last
+//! one has done so or failed, the snapshots are read on the worker pool.
+
+use crate::call::protocol::{Answer, Fault, ReplyTo, Scan, Scanned, encoded};
+use crate::store::disk::{GroupId, Table};
+use crate::store::indexes;
+use crate::store::rows::{self, join};
+use ringwork_core::module::store::{Direction, Flow, KeyRange};
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::locks::locked;
+use ringwork_runtime::node::NodeCore;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex};
+
+#[derive(Default)]
+struct Parts {
+    snapshots: Vec<(GroupId, Table)>,
+    unbuilt: Option<String>,
+    reply: ReplyTo,
+}
+
+/// It is answered when it is dropped. The caller asks again for the groups that have added nothing.
+pub(crate) struct SharedScan {
+    node: Arc<NodeCore>,
+    pub(crate) scan: Scan,
+    pub(crate) groups: Vec<GroupId>,
+    parts: Mutex<Parts>,
+}
+
+impl SharedScan {
+    pub(crate) fn new(node: Arc<NodeCore>, scan: Scan, groups: Vec<GroupId>, reply: ReplyTo) -> Arc<Self> {
+        Arc::new(Self { node, scan, groups, parts: Mutex::new(Parts { reply, ..Parts::default() }) })
+    }
+
+    pub(crate) fn add(&self, group: GroupId, snapshot: Table) {
+        locked(&self.parts).snapshots.push((group, snapshot));
+    }
+
+    pub(crate) fn refuse(&self, why: String) {
+        locked(&self.parts).unbuilt = Some(why);
+    }
+}
+
+impl Drop for SharedScan {
+    fn drop(&mut self) {
+        let Parts { snapshots, unbuilt, reply } = std::mem::take(&mut *locked(&self.parts));
+        if snapshots.is_empty() {
+            return reply.send(encoded(&Scanned { unbuilt, ..Scanned::default() }));
+        }
+
+        // If the pool is full, the reply is dropped, and the caller asks again.
+        let scan = std::mem::take(&mut self.scan);
+        let _ = self.node.spawner.on_pool(move || reply.send(read(&scan, snapshots, unbuilt)));
+    }
+}
+
+fn read(scan: &Scan, snapshots: Vec<(GroupId, Table)>, unbuilt: Option<String>) -> Answer {
+    let prefix = match &scan.index {
+        Some(index) => indexes::entries(&scan.entity, &indexes::label(&index.name, index.definition)),
+        None => rows::states(&scan.entity, ""),
+    };
+    let end = scan.end.as_ref().map(|end| Bound::Excluded(join(&[&prefix, end])));
+    let range = KeyRange {
+        start: Bound::Included(join(&[&prefix, &scan.first])),
+        end: end.unwrap_or_else(|| KeyRange::prefix(&prefix).end),
+    };
+    let direction = if scan.is_reversed { Direction::Descending } else { Direction::Ascending };
+
+    // A group is left at its first row that is not among the best so far, so later groups read few.
+    let mut rows = Vec::<Blob>::new();
+    let mut offer = |row: &[u8], _: &[u8]| {
+        let row = &row[prefix.len()..];
+        let place = rows.partition_point(|known| (**known < *row) != scan.is_reversed);
+        if place >= scan.most {
+            return Flow::Break(());
+        }
+        rows.truncate(scan.most - 1);
+        rows.insert(place, row.into());
+        Flow::Continue(())
+    };
+    for (_, table) in &snapshots {
+        // The next leader can read damaged rows.
+        let fault = |error| if table.is_damaged() { Fault::Busy } else { Fault::from(error) };
+        table.scan_in(&range, direction, &mut offer).map_err(fault)?;
+    }
+    encoded(&Scanned { groups: snapshots.iter().map(|(group, _)| *group).collect(), rows, unbuilt })
+}

@@ -1,0 +1,111 @@
+//! The values of the rows of jobs, and of messages that wait for their turn.
+
+use crate::error::EntityError;
+use crate::store::disk::parse;
+use crate::store::rows::{JOB, LATER_KINDS};
+use bytes::Bytes;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::Job;
+use ringwork_core::wire::{Wire, stored};
+use serde::{Deserialize, Serialize};
+
+/// The next time of a repeating timer. Failed attempts move the time of its job, but not this one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Beat {
+    pub(crate) due_ms: u64,
+    pub(crate) period_ms: u64,
+}
+
+impl Beat {
+    /// The beats up to this time, and the first one after it. A clock that is behind still passes one.
+    pub(crate) fn pass(self, now_ms: u64) -> (u64, Self) {
+        let beats = now_ms.saturating_sub(self.due_ms) / self.period_ms.max(1) + 1;
+        (beats, Self { due_ms: self.due_ms.saturating_add(beats.saturating_mul(self.period_ms)), ..self })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Single(Job);
+
+impl Wire for Single {}
+
+#[derive(Serialize, Deserialize)]
+struct Repeating(Job, Beat);
+
+impl Wire for Repeating {
+    const VERSION: u16 = 2;
+}
+
+/// The value of a job's row.
+pub(crate) struct StoredJob {
+    pub(crate) job: Job,
+    pub(crate) beat: Option<Beat>,
+}
+
+impl StoredJob {
+    pub(crate) fn parse(value: &[u8]) -> Result<Self, EntityError> {
+        if value.first().is_some_and(|version| u16::from(*version) == Single::VERSION) {
+            return Ok(Self { job: parse::<Single>(value)?.0, beat: None });
+        }
+        let Repeating(job, beat) = parse(value)?;
+        Ok(Self { job, beat: Some(beat) })
+    }
+
+    /// Only a repeating timer has the second version, so earlier releases can read all others.
+    pub(crate) fn encode(self) -> Result<Bytes, EntityError> {
+        Ok(match self.beat {
+            None => stored(&Single(self.job))?.into(),
+            Some(beat) => stored(&Repeating(self.job, beat))?.into(),
+        })
+    }
+}
+
+/// Whether a row of a backup needs [`super::placement::COLLECTIONS_FEATURE`].
+pub(crate) fn needs_upgrade(row: &[u8], value: &[u8]) -> bool {
+    match row.first() {
+        Some(&JOB) => value.first().is_some_and(|version| u16::from(*version) == Repeating::VERSION),
+        kind => kind.is_some_and(|kind| LATER_KINDS.contains(kind)),
+    }
+}
+
+/// The ordered messages from one key to another. The first one is a job. The others wait in numbered rows.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    /// Of the first message: its id, and what [`Queued`] says of it.
+    pub(crate) head: CallId,
+    pub(crate) is_strict: bool,
+    pub(crate) sent_ms: u64,
+    pub(crate) waiting: std::ops::Range<u64>,
+    /// The messages that the last batch has delivered.
+    pub(crate) delivered: u64,
+    /// The attempts in a row that have not reached the receiver.
+    pub(crate) misses: u32,
+    /// When the queue has last begun to wait for a failing message.
+    pub(crate) held_since_ms: Option<u64>,
+}
+
+impl Wire for Queue {}
+
+/// A message behind the first one.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Queued {
+    /// It has been due since it was sent.
+    pub(crate) job: Job,
+    /// Later messages never pass it.
+    pub(crate) is_strict: bool,
+}
+
+impl Wire for Queued {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn beats_keep_their_grid() {
+        let beat = Beat { due_ms: 1000, period_ms: 300 };
+        for (now_ms, beats, due_ms) in [(0, 1, 1300), (1000, 1, 1300), (1299, 1, 1300), (1900, 4, 2200)] {
+            assert_eq!(beat.pass(now_ms), (beats, Beat { due_ms, ..beat }));
+        }
+    }
+}
