@@ -210,6 +210,15 @@ fn queries_select_and_page() {
 }
 
 #[test]
+fn one_node_has_the_whole_page() {
+    passes(3, async |cluster| {
+        run(&cluster, "ann", (0..90).map(|key| Put(key, 0))).await;
+        let page = with::<Shelf, _>(&cluster, async |shelves| shelves.index().by_entry().await).await;
+        assert_eq!(page.unwrap().entries.len(), 90);
+    });
+}
+
+#[test]
 fn messages_keep_their_order() {
     finds(Mutant::SortMessagesById, async |cluster| {
         let message = |at| {

@@ -5,7 +5,7 @@ use ringwork::entities::*;
 use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-const FILLED_AT_A_TIME: usize = 4000;
+const FILLED_AT_A_TIME: usize = 1000;
 
 fn hash(value: impl std::hash::Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)

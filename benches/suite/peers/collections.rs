@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const MILLION: u64 = 1_000_000;
 const ELEMENTS_AT_A_TIME: u64 = 5000;
-const NOTES_AT_A_TIME: u64 = 100_000;
+const NOTES_AT_A_TIME: u64 = 50_000;
 const MESSAGES: u64 = 30_000;
 const ARRIVED_WITHIN: Duration = Duration::from_secs(120);
 /// The receipts of the calls that have filled a cluster are removed within this time, which would count for the load.
@@ -22,9 +22,13 @@ async fn post(cluster: &Cluster<'_>, node: u64, path: &str, body: &str) -> Outco
 
 async fn with_notes<'a>(suite: &Suite, programs: &'a Programs, host: u8, count: u64) -> Outcome<Cluster<'a>> {
     let (cluster, _) = Cluster::start_at(host, programs, &suite.directory.path().join("notes"), 3, &[])?;
-    for first in (0..count).step_by(NOTES_AT_A_TIME as usize) {
-        post(&cluster, first, &format!("/notes/{first}/fill/{}", first + NOTES_AT_A_TIME), "").await?;
-    }
+    let fill = async |node: u64| {
+        for first in (node * NOTES_AT_A_TIME..count).step_by(3 * NOTES_AT_A_TIME as usize) {
+            post(&cluster, node, &format!("/notes/{first}/fill/{}", first + NOTES_AT_A_TIME), "").await?;
+        }
+        Outcome::Ok(())
+    };
+    futures_util::future::try_join_all((0..3).map(fill)).await?;
     Ok(cluster)
 }
 

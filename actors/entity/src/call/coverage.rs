@@ -4,7 +4,7 @@ use crate::call::caller::Caller;
 use crate::call::protocol::{Fault, Read, Request, Scan, Scanned, Task};
 use crate::error::EntityError;
 use crate::store::disk::GroupId;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ const FIRST_PATIENCE: Duration = Duration::from_millis(500);
 const BUILD_AWAITED_FOR: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Keeps the first rows of a scan.
-pub(crate) fn keep_first(rows: &mut Vec<Blob>, scan: &Scan) {
-    rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });
-    rows.truncate(scan.most);
+/// Keys spread evenly, so a node seldom has more of the first rows than this.
+fn likely_share(most: usize, groups: usize, of_all: usize) -> usize {
+    let even = (most * groups).div_ceil(of_all);
+    (even + 2 * even.isqrt() + 2).min(most)
 }
 
 /// It sees all calls that have ended before it.
@@ -29,9 +29,29 @@ pub(crate) async fn scan(
     scan: &Scan,
     within: Duration,
 ) -> Result<Vec<Blob>, EntityError> {
+    let (deadline, of_all) = (caller.node.clock.moment() + within, caller.groups().len());
+    let (rows, cuts) =
+        gather(caller, scan, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
+    if !cuts.iter().any(|cut| rows.contains(cut)) {
+        return Ok(rows);
+    }
+
+    let left = deadline.saturating_sub(caller.node.clock.moment());
+    Ok(gather(caller, scan, left, &|_| scan.most).await?.0)
+}
+
+/// Asks a node with so many groups for its `share`. Returns the first rows, and those behind which some may be missing.
+async fn gather(
+    caller: &Arc<Caller>,
+    scan: &Scan,
+    within: Duration,
+    share: &(dyn Fn(usize) -> usize + Sync),
+) -> Result<(Vec<Blob>, Vec<Blob>), EntityError> {
     let begun = caller.node.clock.moment();
     let elapsed = || caller.node.clock.moment().saturating_sub(begun);
-    let (mut open, mut rows, mut patience) = (Vec::from_iter(caller.groups()), Vec::new(), FIRST_PATIENCE);
+    let (mut open, mut rows, mut patience) =
+        (Vec::from_iter(caller.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
+    let mut cuts = Vec::new();
 
     loop {
         caller.require_upgrade("queries")?;
@@ -42,19 +62,19 @@ pub(crate) async fn scan(
 
         let time = patience.min(within.saturating_sub(elapsed()));
         let requests = Vec::from_iter(by_route.into_iter().map(|((leader, to), groups)| {
-            caller.ask_node::<Scanned>(
-                to,
-                Request::Scan { leader, groups, within: time, scan: scan.clone() },
-                time,
-            )
+            let most = share(groups.len());
+            let request = Request::Scan { leader, groups, within: time, scan: Scan { most, ..scan.clone() } };
+            caller.ask_node::<Scanned>(to, request, time).map_ok(move |scanned| (scanned, most))
         }));
         let (mut answers, mut unbuilt) = (stream::iter(requests).buffer_unordered(REQUESTS_AT_A_TIME), None);
         while let Some(answer) = answers.next().await {
             match answer {
-                Ok(scanned) => {
+                Ok((scanned, most)) => {
                     open.retain(|group| !scanned.groups.contains(group));
+                    cuts.extend(scanned.rows.get(most - 1).filter(|_| most < scan.most).cloned());
                     rows.extend(scanned.rows);
-                    keep_first(&mut rows, scan);
+                    rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });
+                    rows.truncate(scan.most);
                     unbuilt = unbuilt.or(scanned.unbuilt);
                 }
                 Err(Fault::Error(error)) => return Err(error),
@@ -63,7 +83,7 @@ pub(crate) async fn scan(
             }
         }
 
-        let Some(group) = open.first() else { return Ok(rows) };
+        let Some(group) = open.first() else { return Ok((rows, cuts)) };
         let left = within.saturating_sub(elapsed() + RETRY_PAUSE);
         if left.is_zero() || unbuilt.is_some() && elapsed() >= BUILD_AWAITED_FOR {
             let late = || format!("group {group} has no leader that answers in time");

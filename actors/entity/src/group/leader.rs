@@ -42,8 +42,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time between two steps of sweeps and builds, and that after an error.
+/// The least time between two steps of sweeps and builds: usually, without work, and after an error.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
+const IDLE_STEP_PAUSE: Duration = Duration::from_millis(100);
 const FAILED_STEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The end of work that ran beside the leader.
@@ -179,7 +180,8 @@ impl Leader {
         if !self.is_restoring() {
             self.sweep_garbage().and(self.build_indexes(now))?;
         }
-        self.step_at = now + STEP_PAUSE;
+        self.step_at =
+            now + if self.has_steps() || self.upgrade.is_err() { STEP_PAUSE } else { IDLE_STEP_PAUSE };
         Ok(())
     }
 

@@ -70,12 +70,11 @@ fn read(scan: &Scan, snapshots: Vec<(GroupId, Table)>, unbuilt: Option<String>) 
     let mut rows = Vec::<Blob>::new();
     let mut offer = |row: &[u8], _: &[u8]| {
         let row = &row[prefix.len()..];
-        let place = rows.partition_point(|known| (**known < *row) != scan.is_reversed);
-        if place >= scan.most {
+        let precedes = |known: &Blob| (**known < *row) != scan.is_reversed;
+        if rows.len() >= scan.most && rows.pop_if(|last| !precedes(last)).is_none() {
             return Flow::Break(());
         }
-        rows.truncate(scan.most - 1);
-        rows.insert(place, row.into());
+        rows.insert(rows.partition_point(precedes), row.into());
         Flow::Continue(())
     };
     for (_, table) in &snapshots {
