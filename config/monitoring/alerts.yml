@@ -182,4 +182,4 @@ groups:
           severity: warning
         annotations:
           summary: "Timers, messages or effects have waited for more than a minute at {{ $labels.instance }}."
-          description: "A receiver or an effect is slow. 'ringwork doctor' names the key."
+          description: "A receiver or an effect is slow, or an earlier message fails. 'ringwork doctor' names the key."

@@ -301,10 +301,18 @@ fn beats_do_not_drift() {
 }
 
 #[test]
+fn past_beats_are_left_out() {
+    let mut context = Context::for_test("ann", 2300);
+    context.set_interval_at("beat", 0, std::time::Duration::from_secs(1), Shelf::later().content());
+    assert_eq!(context.recorded(), ["timer beat in 700ms every 1s content {}"]);
+}
+
+#[test]
 fn a_failing_beat_goes_on() {
     passes(1, async |cluster| {
         run(&cluster, "ann", [Put(0, 0), Every(1000)]).await;
         pause(70_000).await;
+        assert_eq!(outbox(&cluster, Order::List).await[0].attempts, 31);
         run(&cluster, "ann", [Clear]).await;
         pause(3000).await;
         assert!(content(&cluster, "ann").await.0[1] >= 69);
@@ -347,6 +355,12 @@ fn new_parts_wait_for_the_upgrade() {
             assert!(try_run(&cluster, "ann", vec![step]).await.unwrap_err().contains(why));
         }
         assert!(lengths(&cluster).await.unwrap_err().contains(why));
+
+        let node = cluster.world().machine(1).core().unwrap();
+        let hooks = node.entity_hooks().unwrap();
+        assert!(hooks.health.findings().iter().any(|(_, found)| found.contains(why)));
+        assert!(hooks.replicas.warning_of_loss(node.ring.load().state(), &[]).unwrap().contains(why));
+        drop((node, hooks));
 
         plant(None);
         deploy(&cluster, PROGRAM.get()).await;

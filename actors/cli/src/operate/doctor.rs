@@ -237,7 +237,7 @@ impl Findings {
     fn check_backlogs(&mut self, name: &str, report: &Report) {
         for backlog in report.backlogs.iter().filter(|it| it.oldest_age_ms >= BACKLOG_AGES_MS[0]) {
             let found = format!(
-                "at {name}, {} for a place; the oldest is of {} {:?}, and has been due for {} s",
+                "at {name}, {}; the oldest is of {} {:?}, and has been due for {} s",
                 counted(
                     backlog.jobs as usize,
                     "timer, message or effect waits",
@@ -248,7 +248,7 @@ impl Findings {
                 backlog.oldest_age_ms / 1000
             );
             let advice =
-                "a receiver or an effect is slow; 'ringwork outbox list' shows the attempts that fail";
+                "a receiver or an effect is slow, or an earlier message fails; see 'ringwork outbox list'";
             self.add("methods", backlog.oldest_age_ms >= BACKLOG_AGES_MS[1], found, advice);
         }
     }

@@ -93,17 +93,22 @@ impl Caller {
         Vec::from_iter(nodes.iter().map(|node| self.node.name_of(*node))).join(", ")
     }
 
-    /// The error names the members that lack [`COLLECTIONS_FEATURE`]. One that has not said anything yet does not
+    /// The names of those among `nodes` that lack [`COLLECTIONS_FEATURE`]. One that has not said anything yet does not
     /// count, or each join would switch the feature off for a moment.
+    pub(crate) fn outdated(&self, mut nodes: Vec<NodeId>) -> Option<String> {
+        let metadata = self.node.metadata.current();
+        nodes.retain(|node| {
+            metadata.said(*node).is_some_and(|said| !said.features.contains(COLLECTIONS_FEATURE))
+        });
+        (!nodes.is_empty()).then(|| self.names(&nodes))
+    }
+
+    /// The error names the members that keep that feature from being used.
     pub(crate) fn upgrade(&self) -> Result<(), String> {
         if self.node.metadata.is_active(COLLECTIONS_FEATURE) {
             return Ok(());
         }
-        let (metadata, mut outdated) = (self.node.metadata.current(), self.members());
-        outdated.retain(|node| {
-            metadata.said(*node).is_some_and(|said| !said.features.contains(COLLECTIONS_FEATURE))
-        });
-        if outdated.is_empty() { Ok(()) } else { Err(self.names(&outdated)) }
+        self.outdated(self.members()).map_or(Ok(()), Err)
     }
 
     pub(crate) fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {

@@ -214,7 +214,8 @@ impl Context {
         self.set_interval_at(name, first_ms, period, call);
     }
 
-    /// Like [`Self::set_interval`], with the time of the first beat in milliseconds since 1970.
+    /// Like [`Self::set_interval`], with the time of the first beat in milliseconds since 1970. Beats that are
+    /// over already are left out, so 0 and a day is each midnight in UTC.
     pub fn set_interval_at(&mut self, name: &str, first_ms: u64, period: Duration, call: TimerCall) {
         let period_ms = period.as_millis() as u64;
         if period < PERIOD_MIN || Duration::from_millis(period_ms) != period {
@@ -224,6 +225,8 @@ impl Context {
             return;
         }
 
+        let over = self.now_ms.saturating_sub(first_ms).div_ceil(period_ms);
+        let first_ms = first_ms.saturating_add(over.saturating_mul(period_ms));
         let delay = Duration::from_millis(first_ms.saturating_sub(self.now_ms));
         self.change_timer(
             name,

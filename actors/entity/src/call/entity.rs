@@ -179,7 +179,9 @@ impl Target for Recipient {
         // A message would refuse it too, but name the limit of other modules.
         let bytes = self.0.len();
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&bytes) {
-            return Outgoing::refused(format!("a key of {bytes} bytes: 1 to {KEY_BYTES_MAX} are allowed"));
+            return Outgoing::refused(format!(
+                "a message to a key of {bytes} bytes: 1 to {KEY_BYTES_MAX} are allowed"
+            ));
         }
         Outgoing::new(M::Entity::NAME, self.0.as_bytes(), Some(M::NAME), &message)
     }

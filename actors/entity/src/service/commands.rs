@@ -232,7 +232,7 @@ async fn largest(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     }
 
     let mut table = Table::new(&[
-        ("KiB", Align::Right),
+        ("about KiB", Align::Right),
         ("group", Align::Right),
         ("entity", Align::Left),
         ("key", Align::Left),

@@ -46,6 +46,11 @@ fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) 
     Box::pin(work.map_err(|error| error.to_string()))
 }
 
+fn lack_of_features(outdated: String) -> String {
+    let what = "the collections, indexes, repeating timers and ordered messages of entities";
+    EntityError::before_upgrade(what, &outdated).to_string()
+}
+
 impl Lifecycle for Consensus {
     fn start(self: Arc<Self>) {
         actix_rt::spawn(async move {
@@ -126,9 +131,13 @@ impl Replicas for Consensus {
             2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
         };
         let groups = Vec::from_iter(placement::groups(state.size()).filter(loses_majority));
-        (!groups.is_empty()).then(|| {
+        let of_groups = (!groups.is_empty()).then(|| {
             format!("the groups {groups:?} of entities lose their majority for good; 'entities recover' restarts them")
-        })
+        });
+
+        let staying = state.members().map(|(node, _)| node).filter(|node| !lost.contains(node));
+        let of_features = self.local.caller.outdated(staying.collect()).map(lack_of_features);
+        of_groups.into_iter().chain(of_features).reduce(|first, second| format!("{first}. Also, {second}"))
     }
 }
 
@@ -210,7 +219,9 @@ impl Health for Consensus {
         });
         let obstacles =
             self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
+        let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
+            .chain(outdated.map(|outdated| (false, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).map(|why| (true, why)))
             .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
             .collect()

@@ -18,7 +18,7 @@ use ringwork_cluster::outbox::attempt;
 use ringwork_core::internal::shares::{Account, Accounts, Shares};
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Delivery, Job};
+use ringwork_core::module::outbox::{ATTEMPT_WITHIN, ATTEMPTS_MAX, Action, Delivery, Job};
 use ringwork_core::module::store::KeyRange;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;
@@ -172,6 +172,13 @@ pub(super) fn counted(job: Job) -> Job {
     job.due_ms().and_then(|due_ms| job.claimed(due_ms)).unwrap_or(job)
 }
 
+/// Moves the next attempt, and keeps the count. A renewal does that, but adds the time of a claim.
+fn due_at(job: Job, due_ms: u64) -> Job {
+    let job = job.renewed(0);
+    let claim_ms = job.due_ms().unwrap_or(0);
+    job.renewed(due_ms.saturating_sub(claim_ms))
+}
+
 impl Leader {
     /// When the next job can start, in milliseconds since 1970.
     pub(crate) fn next_due_ms(&self) -> u64 {
@@ -244,12 +251,12 @@ impl Leader {
         if let Some(before) =
             self.stored_job(&address.job(&job))?.filter(|before| before.job.id() == job.id())
         {
-            // A repeating timer that fails is never given up, and waits no longer than for its next beat.
+            // A repeating timer that fails waits no longer than for its next beat.
             let next_ms = before.beat.map(|beat| beat.pass(self.now_ms() + FAILED_BEAT_PAUSE_MS).1.due_ms);
             let is_earlier =
                 |next_ms: &u64| job.error().is_some() && job.due_ms().is_none_or(|ms| *next_ms < ms);
             let job = match next_ms.filter(is_earlier) {
-                Some(next_ms) => job.retried(next_ms),
+                Some(next_ms) => due_at(job, next_ms),
                 None => job,
             };
             self.put_job(address, &job, before.beat, &mut changes)?;
@@ -453,7 +460,12 @@ impl Leader {
         let ended = match attempted {
             Attempted::InBatch(result) => self.end_batch(&address, job, result),
             Attempted::Alone(result) => {
-                let job = if result.is_err() { counted(job) } else { job };
+                // A repeating timer is never given up.
+                let repeats = || {
+                    matches!(self.stored_job(&address.job(&job)), Ok(Some(StoredJob { beat: Some(_), .. })))
+                };
+                let counts = result.is_err() && !(job.attempts() + 1 >= ATTEMPTS_MAX && repeats());
+                let job = if counts { counted(job) } else { job };
                 self.replace_job(
                     &address,
                     attempt::concluded(&self.local.node, address.entity(), job, result),

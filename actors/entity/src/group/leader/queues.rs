@@ -180,13 +180,17 @@ impl Leader {
                 let why = match is_passed {
                     true => format!("later messages pass it: {why}"),
                     false if queue.waiting.is_empty() => why,
-                    false => format!("later messages wait for it: {why}"),
+                    false => format!(
+                        "later messages wait for it ({}): {why}",
+                        queue.waiting.end - queue.waiting.start
+                    ),
                 };
                 (attempt::concluded(node, address.entity(), super::jobs::counted(head), Err(why)), is_passed)
             }
             // The others would not arrive either. So this uses up no attempt, and the pauses stay short.
             Err(error) => {
                 queue.misses = (misses + 1).min(MISSES_COUNTED_MAX);
+                self.survey.note_queue();
                 let head = head.failed(now_ms + 1000 * u64::from(misses), &error.to_string());
                 entity_hooks::count_attempt(node, Some(&head));
                 (head, false)

@@ -90,14 +90,14 @@ fn backlog(rows: &Table, waiting: &[KeyRange], now_ms: u64) -> Result<Backlog, S
     Ok(backlog)
 }
 
-/// Counts the messages that wait behind another one, and returns whether there are any.
+/// Counts the messages that wait behind another one or for their receiver, and returns whether there are any.
 fn add_queues(rows: &Table, now_ms: u64, backlog: &mut Backlog) -> Result<bool, StoreError> {
     let (before, mut queues) = (backlog.jobs, 0);
     rows.scan(&KeyRange::prefix(&[rows::QUEUE]), |row, value| {
-        let queue = parse::<Queue>(value).ok().filter(|queue| !queue.waiting.is_empty());
+        let queue = parse::<Queue>(value).ok().filter(|queue| !queue.waiting.is_empty() || queue.misses > 0);
         if let Some((queue, address)) = queue.zip(Address::of_row(row)) {
             backlog.add(address.entity(), address.key().as_bytes(), now_ms.saturating_sub(queue.sent_ms));
-            backlog.jobs += queue.waiting.end - queue.waiting.start - 1;
+            backlog.jobs += queue.waiting.end - queue.waiting.start + u64::from(queue.misses > 0) - 1;
         }
         queues += 1;
         queues < COUNTED_MAX
