@@ -63,7 +63,8 @@ pub async fn sizes(suite: &Suite, programs: &Programs, has_ten_million: bool, ta
     pairs.extend([
         ("a page of 50, against a call", 5.0, [ours(Work::IndexPage), ours(Work::Call)]),
         ("an indexed write, against a plain one", 1.3, [ours(Work::IndexedCall), ours(Work::Call)]),
-        ("push and pop, a million against ten", 1.3, [list("million", "rotate"), list("ten", "rotate")]),
+        // The small log also pops, or it would grow. Most of its rows never reach the store.
+        ("an append, a million against ten", 1.3, [list("million", "append"), list("ten", "rotate")]),
         ("an insert, a million against ten", 1.3, [list("million", "insert"), list("ten", "insert")]),
     ]);
     for (what, work) in [
