@@ -101,11 +101,21 @@ fn a_restore_builds_indexes() {
     let [directory, second, third] = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let backups = directory.path().join("backups").display().to_string();
     let first = launch(directory.path()).attempt().unwrap();
+    post(&first, "/notes/a/put", json!({ "text": "0" }));
+    run(&first, &format!("backup {backups}")).unwrap();
     post(&first, "/lists/a/fill", json!({ "count": 300 }));
     [("a", "2"), ("b", "1")]
         .iter()
         .for_each(|(key, text)| _ = post(&first, &format!("/notes/{key}/put"), json!({ "text": text })));
     run(&first, &format!("backup {backups}")).unwrap();
+
+    let mut taken = Vec::from_iter(
+        std::fs::read_dir(&backups).unwrap().map(|it| it.unwrap().path().join("manifest.json")),
+    );
+    taken.sort();
+    let manifests =
+        taken.iter().flat_map(std::fs::read).map(|json| serde_json::from_slice::<Value>(&json).unwrap());
+    assert_eq!(Vec::from_iter(manifests.map(|it| it["backup"]["format"].clone())), [1, 2]);
 
     let restored = |launch: Launch| {
         let node = launch.set(&["cluster.ring_size=12"]).attempt().unwrap();

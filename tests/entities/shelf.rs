@@ -72,6 +72,7 @@ impl Shelf {
 
     #[index]
     fn by_entry(&self) -> Vec<(u64, u64)> {
+        assert!(!self.map.contains_key(&666), "as asked");
         self.map.iter().collect()
     }
 

@@ -154,6 +154,13 @@ fn a_bad_key_stops_the_build() {
             "{why}"
         );
 
+        assert!(
+            try_run(&cluster, "bob", vec![Put(666, 0)])
+                .await
+                .unwrap_err()
+                .contains("index by_entry has panicked")
+        );
+
         run(&cluster, "ann", [Remove(0)]).await;
         pause(2000).await;
         assert_eq!(lengths(&cluster).await, Ok(vec![0]));
@@ -358,7 +365,7 @@ fn new_parts_wait_for_the_upgrade() {
 
         let node = cluster.world().machine(1).core().unwrap();
         let hooks = node.entity_hooks().unwrap();
-        assert!(hooks.health.findings().iter().any(|(_, found)| found.contains(why)));
+        assert!(hooks.health.findings().iter().any(|(is_problem, found)| *is_problem && found.contains(why)));
         assert!(hooks.replicas.warning_of_loss(node.ring.load().state(), &[]).unwrap().contains(why));
         drop((node, hooks));
 

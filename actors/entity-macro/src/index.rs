@@ -97,9 +97,9 @@ pub(crate) fn terms(entity: &Entity) -> TokenStream {
         let (Index { ident, conditions, term, .. }, described) = (index, index.described(entity));
         let found =
             if index.has_one_term { quote!([Self::#ident(state)]) } else { quote!(Self::#ident(state)) };
-        let add = quote_spanned!(term.span()=> add_terms::<#term>);
+        let add = quote_spanned!(term.span()=> add_terms::<#term, _>);
         listed.push(quote!(#(#conditions)* #described));
-        added.push(quote!(#(#conditions)* #described.#add(#found, terms)?;));
+        added.push(quote!(#(#conditions)* #described.#add(|| #found, terms)?;));
     }
 
     quote! {

@@ -79,6 +79,10 @@ impl EntityError {
     }
 }
 
+pub(crate) fn panic_text(panic: &dyn std::any::Any) -> &str {
+    panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied()).unwrap_or_default()
+}
+
 impl From<StoreError> for EntityError {
     fn from(error: StoreError) -> Self {
         Self::Failed(format!("{OF_THE_STORE}{error}"))

@@ -7,7 +7,7 @@ use crate::call::client::{Entities, Key};
 use crate::call::entity::Entity;
 use crate::call::protocol::Read;
 use crate::call::trace;
-use crate::error::EntityError;
+use crate::error::{EntityError, panic_text};
 use crate::group::consensus::Consensus;
 use crate::group::operate::{backup, indexes, status};
 use crate::service::registration::HostEntities;
@@ -198,9 +198,7 @@ impl<E: Entity> Cluster<E> {
             let client = Client { entities: Entities::of_core(&*machine.core()?)?, run };
             let ended =
                 machine.inside(AssertUnwindSafe(async move { what(client).await }).catch_unwind()).await?;
-            Some(
-                ended.map_err(|panic| world.breaks(crate::call::method::panic_text(&*panic).to_owned())).ok(),
-            )
+            Some(ended.map_err(|panic| world.breaks(panic_text(&*panic).to_owned())).ok())
         });
         Box::pin(async move { task.await.ok()? })
     }
@@ -520,7 +518,7 @@ pub fn run_script<E: Registered>(
             cluster.quiet().await;
             let world = cluster.world().clone();
             if let Err(panic) = AssertUnwindSafe(script(cluster)).catch_unwind().await {
-                world.breaks(crate::call::method::panic_text(&*panic).to_owned());
+                world.breaks(panic_text(&*panic).to_owned());
             }
         })
     });

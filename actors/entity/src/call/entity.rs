@@ -1,16 +1,17 @@
 //! The traits that `#[entity]` implements.
 
 use crate::call::fields::storable;
-use crate::error::EntityError;
+use crate::error::{EntityError, panic_text};
 use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::WireError;
+use ringwork_http::front::problem::quoted;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const TERMS_MAX: usize = 100;
 
@@ -112,21 +113,30 @@ impl Index {
         indexes::label(self.name, self.definition())
     }
 
-    /// Adds what the method has returned to the terms of its key.
-    pub fn add_terms<T: Ordered>(
+    /// Adds what the method returns to the terms of its key.
+    pub fn add_terms<T: Ordered, I: IntoIterator<Item = T>>(
         self,
-        found: impl IntoIterator<Item = T>,
+        method: impl Fn() -> I,
         terms: &mut Vec<Vec<u8>>,
     ) -> Result<(), EntityError> {
-        self.add_encoded(&mut found.into_iter().map(|term| storable(&term)), terms)
+        self.add_encoded(&|| method().into_iter().map(|term| storable(&term)).collect(), terms)
     }
 
     fn add_encoded(
         self,
-        found: &mut dyn Iterator<Item = Vec<u8>>,
+        method: &dyn Fn() -> Vec<Vec<u8>>,
         terms: &mut Vec<Vec<u8>>,
     ) -> Result<(), EntityError> {
-        let found = BTreeSet::from_iter(found);
+        let mut found = catch_unwind(AssertUnwindSafe(method)).map_err(|panic| {
+            EntityError::Failed(format!(
+                "the index {} has panicked: {}",
+                self.name,
+                quoted(panic_text(&*panic))
+            ))
+        })?;
+        found.sort_unstable();
+        found.dedup();
+
         let longest = found.iter().map(Vec::len).max().unwrap_or(0);
         EntityError::limit("terms of one key", found.len(), TERMS_MAX)
             .and_then(|()| EntityError::limit("bytes in a term", longest, KEY_BYTES_MAX))

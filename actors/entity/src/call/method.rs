@@ -5,7 +5,7 @@ use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
 use crate::call::{collection, inspect, state};
-use crate::error::EntityError;
+use crate::error::{EntityError, panic_text};
 use crate::mutant::{Mutant, planted};
 use crate::store::indexes::Terms;
 use crate::store::jobs::Beat;
@@ -89,7 +89,7 @@ pub(crate) const HIDDEN: &str = "hidden:";
 pub(crate) const SET: &str = "\0set";
 pub(crate) const DELETE: &str = "\0delete";
 pub(crate) const ELEMENTS: &str = "\0elements";
-const TERMS: &str = "\0index";
+const TERMS: &str = "#[index]";
 
 impl Method {
     /// Deletes a key of any entity, without reading its state.
@@ -183,10 +183,6 @@ impl Method {
             Ok(outcome)
         })
     }
-}
-
-pub(crate) fn panic_text(panic: &dyn std::any::Any) -> &str {
-    panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied()).unwrap_or_default()
 }
 
 fn read<'a, E: Entity>(

@@ -69,6 +69,8 @@ struct SetOrder {
 #[derive(Deserialize, JsonSchema)]
 #[serde(tag = "step", content = "backup", rename_all = "lowercase", deny_unknown_fields)]
 enum RestoreOrder {
+    /// Whether all members know the second format of backups.
+    Check(String),
     Begin(String),
     Finish(String),
 }
@@ -352,6 +354,7 @@ async fn restore(
     let order = changes::needed(&state, &request, payload, r#"{"step": "begin", "backup": "ID"}"#).await?;
     let caller = consensus(&state)?.local.caller.clone();
     let done = match order {
+        RestoreOrder::Check(_id) => caller.require_upgrade("the entities of this backup"),
         RestoreOrder::Begin(id) => backup::begin(&caller, &id).await,
         RestoreOrder::Finish(id) => backup::finish(&caller, &id).await,
     };

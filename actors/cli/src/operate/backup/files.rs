@@ -23,6 +23,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const FORMAT: u32 = 1;
+/// The format of a backup whose entities have items of this version, which release 0.1.1 cannot restore.
+pub(super) const LATER_FORMAT: u32 = 2;
 const MANIFEST: &str = "manifest.json";
 const METADATA: &str = "metadata.json";
 /// A block ends with the row that reaches this size.
@@ -195,7 +197,7 @@ impl Directory {
         if whole["sha256"] != sha256(whole["backup"].to_string().as_bytes()) {
             return Err(damaged(&path, "it does not have its checksum"));
         }
-        if whole["backup"]["format"] != FORMAT {
+        if [FORMAT, LATER_FORMAT].iter().all(|format| whole["backup"]["format"] != *format) {
             return Err(unusable(&path)("a later release has written it; use that one"));
         }
 

@@ -154,6 +154,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     let of_snapshots = wanted.prefixes.iter().filter_map(|(module, _)| SnapshotModule::of(module));
     for module in of_snapshots.clone() {
+        module.check_format(client, &manifest).await?;
         module.restore_step(client, &manifest, "begin").await?;
     }
 

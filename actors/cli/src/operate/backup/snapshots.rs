@@ -1,7 +1,7 @@
 //! The steps that a backup and a restore add for a module whose items do not merge. All of them are read from one
 //! snapshot, and restored only where there are none.
 
-use super::files::Manifest;
+use super::files::{LATER_FORMAT, Manifest};
 use super::restoring::send;
 use super::{Patience, warn};
 use crate::operate::cluster::understood;
@@ -43,6 +43,21 @@ impl<'a> SnapshotModule<'a> {
     /// The name under which the items of a backup are restored.
     pub(super) fn restored_as(self, manifest: &Manifest) -> String {
         self.at(&manifest.sha256())
+    }
+
+    /// Refuses a backup that the cluster could only restore in part.
+    pub(super) async fn check_format(self, client: &NodeClient, manifest: &Manifest) -> Result<(), CliError> {
+        if manifest.format < LATER_FORMAT {
+            return Ok(());
+        }
+        self.restore_step(client, manifest, "check").await.map_err(|error| match error {
+            // Earlier releases do not know this step.
+            CliError::Refused { status: 400, .. } => CliError::Failed(format!(
+                "the {} of this backup need a newer release of ringwork; upgrade the cluster first",
+                self.name
+            )),
+            error => error,
+        })
     }
 
     /// Between the steps `begin` and `finish`, the module refuses calls.

@@ -1,6 +1,6 @@
 //! Takes a backup: decides whether it is full, incremental or resumed, and writes what differs from the last one.
 
-use super::files::{Copies, Directory, FORMAT, Manifest, PartWriter};
+use super::files::{Copies, Directory, FORMAT, LATER_FORMAT, Manifest, PartWriter};
 use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
 use super::{BackupArguments, warn};
@@ -169,6 +169,7 @@ impl BackupRun<'_> {
         .await?;
 
         let (mut old, mut new) = (earlier.next()?, replicas.next(&mut self.progress).await?);
+        let is_snapshot = SnapshotModule::of(service).is_some();
         let (mut part, mut through) = (None, Bytes::new());
         while let Some(key) = [&old, &new].into_iter().flatten().map(|(key, _)| key).min().cloned() {
             let is_next = |(other, _): &mut Copies| *other == key;
@@ -179,6 +180,10 @@ impl BackupRun<'_> {
             };
             if was != is {
                 writer.add(&key, is.as_ref().map_or(&[], |(_, copies)| copies))?;
+            }
+            let version = is.as_ref().and_then(|(_, copies)| copies.first()?.first());
+            if is_snapshot && version.is_some_and(|version| u32::from(*version) == LATER_FORMAT) {
+                self.manifest.format = LATER_FORMAT;
             }
 
             through = key;

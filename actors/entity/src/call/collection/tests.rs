@@ -150,7 +150,7 @@ fn keys_keep_their_type() {
 fn the_stored_form_stays() {
     let mut key = Key::with(json!({}));
     key.call(|map: &mut Map<(String, Option<i64>, Vec<u8>), u8>| map.insert(Default::default(), 2)).unwrap();
-    assert_eq!(state::shown(&key.state), "HANDLE");
+    assert_eq!(state::shown(&key.state), "<rows of map 212408 4706896644969173947 0 1 13 1>");
 }
 
 #[test]

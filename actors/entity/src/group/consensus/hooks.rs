@@ -47,8 +47,10 @@ fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) 
 }
 
 fn lack_of_features(outdated: String) -> String {
-    let what = "the collections, indexes, repeating timers and ordered messages of entities";
-    EntityError::before_upgrade(what, &outdated).to_string()
+    format!(
+        "without a newer release of ringwork on {outdated}, entities refuse all queries, new collections and repeating \
+         timers, and their messages have no order"
+    )
 }
 
 impl Lifecycle for Consensus {
@@ -219,9 +221,10 @@ impl Health for Consensus {
         });
         let obstacles =
             self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
+        let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
-            .chain(outdated.map(|outdated| (false, lack_of_features(outdated))))
+            .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).map(|why| (true, why)))
             .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
             .collect()

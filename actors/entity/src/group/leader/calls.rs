@@ -213,14 +213,16 @@ impl Leader {
     /// Runs a plain read for the leader itself. It has the author's code, so the quarantine covers it.
     pub(super) fn run_now(&self, address: &Address, method: Method) -> Result<Outcome, EntityError> {
         debug_assert!(!method.writes && !method.is_async, "it takes no lock");
-        let marked = method_call(address, method, 0);
-        self.local.node.admit(marked).map_err(|barred| EntityError::Refused(barred.why))?;
-
         let (name, arguments, user) = Default::default();
         let call = Call { address: address.clone(), method: name, arguments, user, identity: Identity::Read };
-        let running = method.run(self.input(&call, None)?);
+        let input = self.input(&call, None)?;
+
+        // With a repaired state it is another call, which needs no release.
+        let marked =
+            method_call(address, method, MethodCall::digest(input.stored.as_deref().unwrap_or_default()));
+        self.local.node.admit(marked).map_err(|barred| EntityError::Refused(barred.why))?;
         let _mark = Mark::set(marked, Patience::TakenOver);
-        running.now_or_never().ok_or(EntityError::Unknown)?
+        method.run(input).now_or_never().ok_or(EntityError::Unknown)?
     }
 
     fn lock(&mut self, invocation: Invocation, method: Method) {

@@ -202,7 +202,12 @@ impl Leader {
     }
 
     fn index_key(&self, kind: &Kind, address: &Address) -> Result<Changes, EntityError> {
-        let with_key = |error| EntityError::Failed(format!("key {:?}: {error}", address.key()));
+        let with_key = |error| {
+            EntityError::Failed(format!(
+                "key {:?}: {error}; repair that key, or correct the program",
+                address.key()
+            ))
+        };
         let terms = self.run_now(address, kind.terms).map_err(with_key)?.terms;
 
         // Entries that the key lists already may have been lost.
