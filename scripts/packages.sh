@@ -20,7 +20,7 @@ cargo package --quiet --no-verify --allow-dirty --exclude-lockfile "${packages[@
 
 # They are laid out as in a checkout, where `ringwork new` looks for them.
 {
-  printf '[workspace]\nresolver = "3"\nmembers = ["ringwork", "shop"]\n\n'
+  printf '[workspace]\nresolver = "3"\nmembers = ["ringwork", "packaged"]\n\n'
   # The dependencies keep their settings, so they are not compiled again. Our own crates need no optimization here.
   sed -n '/^\[profile\./,/^$/p' Cargo.toml | grep -v '^ringwork'
   echo '[patch.crates-io]'
@@ -38,13 +38,13 @@ cp Cargo.lock "$unpacked"
 cp Cargo.lock "$unpacked/ringwork"
 
 cd "$unpacked"
-"$program" new shop --entity --ringwork ringwork >/dev/null
-sed -i '/^\[profile/,$d' shop/Cargo.toml
-cargo build --quiet --profile test --target-dir "$target" --package ringwork --package shop --bins
+"$program" new packaged --entity --ringwork ringwork >/dev/null
+sed -i '/^\[profile/,$d' packaged/Cargo.toml
+cargo build --quiet --profile test --target-dir "$target" --package ringwork --package packaged --bins
 
 # The packaged program must have the same templates.
 mkdir again
-(cd again && "$target/debug/ringwork" new shop --entity --ringwork ../ringwork >/dev/null)
-diff --recursive shop/src again/shop/src
-"$target/debug/shop" --help >/dev/null
+(cd again && "$target/debug/ringwork" new packaged --entity --ringwork ../ringwork >/dev/null)
+diff --recursive packaged/src again/packaged/src
+"$target/debug/packaged" --help >/dev/null
 echo "the packages build: $("$target/debug/ringwork" --version)"
