@@ -339,7 +339,14 @@ impl<E: Registered> Service for Hosting<E> {
             let has_greeted_all =
                 state.members().all(|(node, _)| locked(&consensus.local.detector).trusts(node));
             let has_three = crate::store::placement::intended(&state, 0, 3).len() == 3;
-            (has_three && has_greeted_all && consensus.exist() && consensus.are_placed(&state))
+
+            // A member that is about to be removed by force is no longer invited. Its disk is as good as lost.
+            let is_invited = |node| {
+                let name = consensus.local.caller.names(&[node]);
+                world.invited.borrow().iter().any(|number| world.machine(*number).name() == name)
+            };
+            let all_stay = state.members().all(|(node, _)| is_invited(node));
+            (has_three && all_stay && has_greeted_all && consensus.exist() && consensus.are_placed(&state))
                 .then(|| state.target().key())
         };
         let targets = Vec::from_iter(world.invited.borrow().iter().map(is_sound));
