@@ -1,5 +1,6 @@
 //! A shop with stock, orders, a history for each user and a list of the open orders. `POST /stock/tea/add` with
-//! `{"count": 5}`, `POST /orders/1/place` with `{"user": "ann", "item": "tea", "count": 2}`, `GET /orders/open`.
+//! `{"count": 5}`, `POST /orders/1/place` with `{"user": "ann", "item": "tea", "count": 2}`, `GET /orders/open`,
+//! `GET /orders/history?equal=ann&reverse=true`.
 
 use ringwork::entities::*;
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,12 @@ impl Order {
         self.clone()
     }
 
+    #[index]
+    #[route]
+    fn history(&self) -> (String, u64) {
+        (self.user.clone(), self.placed_ms)
+    }
+
     /// The open orders, by user and time.
     #[index]
     #[route]
@@ -114,7 +121,6 @@ impl Order {
 impl Order {
     fn enter(&mut self, context: &mut Context, stage: Stage) {
         self.stage = stage;
-        context.send(User::to(&self.user).note(context.key().to_owned(), stage));
         if self.open().is_none() {
             context.cancel_timer("expiry");
             context.send(Stock::to(&self.item).settle(context.key().to_owned(), stage == Stage::Paid));
@@ -122,23 +128,6 @@ impl Order {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct User {
-    history: Log<(String, Stage)>,
-}
-
-#[ringwork::entity("users")]
-impl User {
-    fn note(&mut self, order: String, stage: Stage) {
-        self.history.push((order, stage));
-    }
-
-    #[route]
-    fn history(&self, before: Option<u64>) -> Vec<(u64, (String, Stage))> {
-        self.history.range(..before.unwrap_or(u64::MAX)).rev().take(50).collect()
-    }
-}
-
 fn main() -> std::process::ExitCode {
-    ringwork::program::run(Modules::default().entity::<Stock>().entity::<Order>().entity::<User>())
+    ringwork::program::run(Modules::default().entity::<Stock>().entity::<Order>())
 }

@@ -16,11 +16,7 @@ from entity import ANSWER_SECONDS, PATIENCE_SECONDS, Cluster, disturb, operate
 from nodes import Failure, Node, Testbed, form, once, require, wait_until
 
 STOCK = 1_000_000
-HISTORIES = {
-    "open": [["placed", "reserved"]],
-    "pay": [["placed", "reserved", "paid"]],
-    "cancel": [["placed", "cancelled"], ["placed", "reserved", "cancelled"]],
-}
+ENDS = ["open", "pay", "cancel"]
 
 
 class Shop:
@@ -38,17 +34,20 @@ class Shop:
             time.sleep(0.1)
         raise Failure(f"{path} has no reply")
 
-    def open_orders(self, query: str = "") -> list[str]:
-        pages = [self.insist(f"/orders/open?limit=50{query}")]
+    def listed(self, index: str, query: str) -> list[str]:
+        pages = [self.insist(f"/orders/{index}?limit=50{query}")]
         while after := pages[-1]["next"]:
-            pages.append(self.insist(f"/orders/open?limit=50{query}&after={after}"))
-        return sorted(entry["key"] for page in pages for entry in page["entries"])
+            pages.append(self.insist(f"/orders/{index}?limit=50{query}&after={after}"))
+        return [entry["key"] for page in pages for entry in page["entries"]]
+
+    def open_orders(self, query: str = "") -> list[str]:
+        return sorted(self.listed("open", query))
 
     def run(self, user: str) -> dict[str, str]:
         """Returns what has become of each order."""
         orders: dict[str, str] = {}
         while not self.ended.wait(random.random() / 2):
-            order, end = f"{user}-{len(orders)}", random.choice(list(HISTORIES))
+            order, end = f"{user}-{len(orders)}", random.choice(ENDS)
             self.insist(f"/orders/{order}/place", {"user": user, "item": "tea", "count": 1})
             time.sleep(0.1 if end == "pay" else 0)
             orders[order] = "open" if end == "open" or self.insist(f"/orders/{order}/{end}", {}) is False else end
@@ -56,16 +55,6 @@ class Shop:
             found = self.open_orders(f"&equal={user}")
             require(found == still_open(orders), f"{found} are listed for {orders}")
         return orders
-
-    def has_histories(self, users: list[str], orders: dict[str, str]) -> bool:
-        stages: dict[str, list[str]] = {}
-        for user in users:
-            before = 2**63
-            while page := self.insist(f"/users/{user}/history?before={before}"):
-                before = page[-1][0]
-                for _, (order, stage) in page:
-                    stages.setdefault(order, []).insert(0, stage)
-        return all(stages.get(order) in HISTORIES[end] for order, end in orders.items())
 
 
 def still_open(orders: dict[str, str]) -> list[str]:
@@ -86,7 +75,8 @@ def drill(cluster: Cluster, users: list[str], rounds: int) -> None:
         orders = {order: end for own in running for order, end in own.items()}
 
     require(shop.open_orders() == still_open(orders) != [], "the list of open orders is wrong")
-    wait_until("each history is in order", lambda: shop.has_histories(users, orders), PATIENCE_SECONDS, 1)
+    histories = [order for user in users for order in shop.listed("history", f"&equal={user}")]
+    require(histories == list(orders), "a history is incomplete or out of order")
     free = STOCK - sum(end != "cancel" for end in orders.values())
     wait_until("the stock adds up", lambda: shop.insist("/stock/tea/free") == free, PATIENCE_SECONDS, 1)
 

@@ -46,8 +46,7 @@ fn the_shop_lists_open_orders() {
     }
 
     assert!(node.ask("GET", "/openapi.json", "").json()["paths"]["/orders/open"]["get"].is_object());
-    let history = json!([[1, ["b", "reserved"]], [0, ["b", "placed"]]]);
-    wait_until("the history is whole", || node.ask("GET", "/users/7/history", "").json() == history);
+    assert_eq!(keys(&node, "/orders/history?equal=ann&reverse=true"), "eda");
 }
 
 #[test]
