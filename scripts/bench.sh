@@ -5,7 +5,7 @@
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part
 #   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
-#   scripts/bench.sh --entities            entities beside etcd and PostgreSQL, whose programs must be on the PATH
+#   scripts/bench.sh --entities            entities beside etcd, PostgreSQL and workerd, which must be on the PATH
 #   scripts/bench.sh --costs               the write path; with --before FILE, beside another build
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   PROFILE=release scripts/bench.sh       the build that `cargo install` makes

@@ -30,6 +30,24 @@ fn no_message_is_lost_while_nodes_fail() {
 const ENTITY: &str = include_str!("../examples/bank.rs");
 const ENTITY_EXAMPLE: &str = "accounts";
 const ENTITY_TESTS: &str = include_str!("../tests/examples/bank_tests.rs");
+/// The same for `--web`, and its page.
+const WEB: &str = include_str!("../examples/rooms.rs");
+const WEB_TESTS: &str = include_str!("../tests/examples/rooms_tests.rs");
+const WEB_FILES: [(&str, &str); 5] = [
+    ("web/index.html", include_str!("../examples/rooms-page/index.html")),
+    ("web/page.css", include_str!("../examples/rooms-page/page.css")),
+    ("web/page.js", include_str!("../examples/rooms-page/page.js")),
+    ("web/login.js", include_str!("../examples/rooms-page/login.js")),
+    ("build.rs", WEB_BUILD_SCRIPT),
+];
+const WEB_BUILD_SCRIPT: &str = r#"//! Lets cargo notice files that are added to the page.
+
+fn main() {
+    println!("cargo::rerun-if-changed=web");
+}
+"#;
+const WEB_DEPENDENCY: &str =
+    r#"schemars = { version = "1", default-features = false, features = ["std", "derive"] }"#;
 /// The end of each project's Cargo.toml.
 const PROFILES: &str = include_str!("create/profiles.toml");
 const ENTITY_PROFILES: &str = include_str!("create/entity_profiles.toml");
@@ -59,6 +77,9 @@ pub struct NewArguments {
     /// Write an entity: a struct with methods for each key, whose calls are linearizable.
     #[arg(long, conflicts_with = "actor")]
     entity: bool,
+    /// Write chat rooms with a web page, a login and guards.
+    #[arg(long, requires = "entity")]
+    web: bool,
     /// A checkout of ringwork. By default ../ringwork, or else the one from which this program was built.
     #[arg(long, value_name = "DIR")]
     ringwork: Option<PathBuf>,
@@ -93,8 +114,8 @@ fn checkout(named: Option<&Path>, built_from: &Path) -> Result<PathBuf, CliError
 
 /// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
-    let NewArguments { name, actor, entity, ringwork } = arguments;
-    if entity && name == "entities" {
+    let NewArguments { name, actor, entity, web, ringwork } = arguments;
+    if entity && name == "entities" || web && name == "schemars" {
         return Err(CliError::Usage("this name is taken; choose another one".to_owned()));
     }
     let ringwork = checkout(ringwork.as_deref(), Path::new(env!("CARGO_MANIFEST_DIR")))?;
@@ -110,13 +131,20 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     fs::create_dir(directory.join("src")).map_err(failed)?;
     let script = directory.join("three-nodes.sh");
     let (code, tests) = match () {
+        () if web => (web_module(&name), Some(("src/tests.rs", WEB_TESTS.to_owned()))),
         () if entity => {
             (entity_module(&name), Some(("src/tests.rs", ENTITY_TESTS.replace(ENTITY_EXAMPLE, &name))))
         }
         () if actor => (actor_module(&name), Some(("src/clients.rs", ACTOR_CLIENTS.to_owned()))),
         () => (module(&name), None),
     };
-    let manifest = if entity { entity_manifest } else { manifest };
+    let manifest = if web {
+        web_manifest
+    } else if entity {
+        entity_manifest
+    } else {
+        manifest
+    };
     let files = [
         (directory.join("Cargo.toml"), manifest(&name, &ringwork)),
         (directory.join("Cargo.lock"), versions),
@@ -127,6 +155,9 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     for (file, text) in files.into_iter().chain(tests.map(|(file, text)| (directory.join(file), text))) {
         fs::write(file, text).map_err(failed)?;
     }
+    if web {
+        write_page(directory, &name).map_err(failed)?;
+    }
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt;
@@ -136,7 +167,8 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     if let Some(note) = fit_into_workspace(directory).map_err(failed)? {
         write_line(output, &note)?;
     }
-    write_line(output, &format!("Created {name}. Next:\n  cd {name}\n  cargo test\n  ./three-nodes.sh"))
+    let page = if web { "\nThen open http://127.0.0.1:8110/ in two tabs." } else { "" };
+    write_line(output, &format!("Created {name}. Next:\n  cd {name}\n  cargo test\n  ./three-nodes.sh{page}"))
 }
 
 /// Cargo refuses a project that lies in a workspace without being its member, and ignores the profiles of one that is.
@@ -198,6 +230,23 @@ fn actor_module(name: &str) -> String {
 fn entity_module(name: &str) -> String {
     let code = ENTITY.replace(ENTITY_EXAMPLE, name);
     code.split_inclusive('\n').filter(|line| !line.starts_with("#[path")).collect()
+}
+
+fn web_module(name: &str) -> String {
+    let code = WEB.replace("rooms-page", "../web").replace(", version = 2", "");
+    let code = code.replace("\"rooms\"", &format!("{name:?}")).replace(".rooms]", &format!(".{name}]"));
+    code.split_inclusive('\n')
+        .filter(|line| !line.starts_with("#[path") && !line.starts_with("// Version"))
+        .collect()
+}
+
+fn web_manifest(name: &str, ringwork: &Path) -> String {
+    entity_manifest(name, ringwork).replacen("\nserde =", &format!("\n{WEB_DEPENDENCY}\nserde ="), 1)
+}
+
+fn write_page(directory: &Path, name: &str) -> std::io::Result<()> {
+    fs::create_dir(directory.join("web"))?;
+    WEB_FILES.iter().try_for_each(|(file, text)| fs::write(directory.join(file), text.replace("rooms", name)))
 }
 
 fn entity_manifest(name: &str, ringwork: &Path) -> String {

@@ -50,7 +50,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "only")]
     peers: bool,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
-    /// `ten-million` (the same, and a larger index), `before`, `idle`.
+    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd).
     #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,
@@ -137,6 +137,7 @@ fn main() -> Outcome {
     let programs = Programs {
         ringwork: arguments.ringwork,
         has_kv: true,
+        ledger_version: "",
         echo: arguments.echo,
         transfer: arguments.transfer,
         beside_tantivy: arguments.beside_tantivy,

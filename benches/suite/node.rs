@@ -19,6 +19,8 @@ pub struct Programs {
     pub ringwork: PathBuf,
     /// Whether that program has the settings of kv.
     pub has_kv: bool,
+    /// Chooses the modules of the program of tests/entities.
+    pub ledger_version: &'static str,
     /// The echo server, which serves as the reference.
     pub echo: PathBuf,
     /// The bench of one transfer.
@@ -310,7 +312,7 @@ impl<'a> Cluster<'a> {
             File::options().create(true).append(true).open(self.directory.join(format!("{name}.log")))?;
         let mut command = Command::new(&self.programs.ringwork);
         command.args(["start", "--until-stdin-closes", "--name", &name, "--data-dir"]);
-        command.arg(self.data_directory(number));
+        command.arg(self.data_directory(number)).env("LEDGER_VERSION", self.programs.ledger_version);
         command.args(["--http", &http.to_string(), "--cluster", &peers.to_string()]);
         if self.programs.has_kv {
             command.args(["--set", &format!("kv.pb_address={}", address(host, PROTOBUF_PORT))]);

@@ -10,6 +10,7 @@ mod load;
 mod plot;
 mod postgres;
 mod servers;
+mod sockets;
 
 use crate::node::{Cluster, PROTOBUF_PORT, Process};
 use crate::table::{self, Bar, Table, median};

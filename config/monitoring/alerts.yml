@@ -183,3 +183,11 @@ groups:
         annotations:
           summary: "Timers, messages or effects have waited for more than a minute at {{ $labels.instance }}."
           description: "A receiver or an effect is slow, or an earlier message fails. 'ringwork doctor' names the key."
+      - alert: RingworkVisitorKeysFail
+        expr: ringwork_visitor_keys_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew the keys of the identity provider."
+          description: "Tokens of new keys are refused, and withdrawn keys still count. 'ringwork doctor' says why."

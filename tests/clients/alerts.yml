@@ -187,3 +187,12 @@ tests:
       - expr: *firing
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkJobsWait", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_visitor_keys_failing{job="well"}', values: 0x600}
+      - {series: 'ringwork_visitor_keys_failing{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkVisitorKeysFail", job="ill"}', value: 1}]

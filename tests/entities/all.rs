@@ -6,12 +6,17 @@
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;
+mod club;
+mod club_scripts;
 mod collections;
 mod jobs;
 mod nodes;
 mod probe;
 mod quarantine;
 mod reference;
+#[allow(dead_code)] // its `main`
+#[path = "../../examples/rooms.rs"]
+mod rooms;
 mod scripts;
 mod seeds;
 mod shelf;

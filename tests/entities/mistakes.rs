@@ -43,6 +43,12 @@ impl Good {
     fn without_terms(&self) {} // error: an index is
     #[index(unique)] // error: write `#[index]`
     fn unique(&self) {}
+    #[route(allow = "kept")] // error: `allow = guard`
+    fn quoted(&self) {}
+    #[route(allow = is_missing)] // error: named `is_missing`
+    fn unguarded(&self) {}
+    #[presence]
+    fn seen(&mut self, _visitor: String) {} // error: is_here: bool
     fn kept(&self) {}
     #[formerly("kept")]
     fn twin(&self) {} // error: has or had this name

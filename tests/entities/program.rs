@@ -1,8 +1,9 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty` or `echo`.
+//! `faulty`, `echo` or `club`.
 
+mod club;
 mod echo;
 mod faulty;
 mod probe;
@@ -150,6 +151,7 @@ fn main() -> std::process::ExitCode {
         Ok("smaller") => modules.entity::<Smaller>(),
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),
+        Ok("club") => club::add(modules),
         Ok("journal") => modules.entity::<sized::Journal>(),
         _ => sized::add(modules.entity::<Account>()),
     })

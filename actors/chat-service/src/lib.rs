@@ -21,6 +21,9 @@ use ringwork_server::modules::{Examples, Metric, Module, Modules, Needed, Permis
 use settings::ChatSettings;
 use std::io::{stderr, stdout};
 
+const MESSAGES: &str = "/chat/users/{user:[^/]*}/messages";
+const STREAM: &str = "/chat/users/{user:[^/]*}/stream";
+
 const _: () = assert!(input::IDEMPOTENCY_KEY_BYTES_MAX == ringwork_chat::limits::KEY_BYTES_MAX);
 
 declare!(Permissions::of("chat").read(&["read"]).write(&["send", "delete"]));
@@ -47,7 +50,9 @@ pub fn register() -> Modules {
     Modules::default()
         .built_in(|settings| {
             let chat: ChatSettings = settings.section();
-            if chat.enabled { configured(&chat) } else { Module::without_vnodes() }.metric(unreadable)
+            let open = messages::visitors::open_routes(settings);
+            if chat.enabled { configured(&chat).open(open) } else { Module::without_vnodes() }
+                .metric(unreadable)
         })
         .named_command("chat", "Sends, reads and follows chat messages", commands::run_any)
 }
@@ -94,7 +99,7 @@ fn permission(route: &Route) -> Option<Needed> {
 pub fn routes(config: &mut web::ServiceConfig) {
     config
         .service(
-            web::resource("/chat/users/{user:[^/]*}/messages")
+            web::resource(MESSAGES)
                 .route(web::post().to(messages::send))
                 .route(web::get().to(messages::get))
                 .route(web::delete().to(messages::delete))
@@ -104,8 +109,5 @@ pub fn routes(config: &mut web::ServiceConfig) {
         )
         .service(only_post("/chat/messages", web::post().to(messages::batch::send)))
         .service(only_get("/chat/users", web::get().to(users::users)))
-        .service(
-            only_get("/chat/users/{user:[^/]*}/stream", web::get().to(stream::stream))
-                .name(event_stream::ROUTE_NAME),
-        );
+        .service(only_get(STREAM, web::get().to(stream::stream)).name(event_stream::ROUTE_NAME));
 }

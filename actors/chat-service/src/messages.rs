@@ -3,6 +3,7 @@
 
 pub(super) mod batch;
 mod keyed;
+pub(super) mod visitors;
 pub(super) mod written;
 
 use super::ChatState;
@@ -22,6 +23,7 @@ use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
 use ringwork_http::front::AppState;
+use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::problem::Problem;
 use ringwork_platform::time::Moment;
@@ -96,14 +98,21 @@ async fn try_send(
 ) -> Result<HttpResponse, Problem> {
     let user = user_of(request)?;
     let asked = Query::parse(request, &[])?.quorum(state.request_timeout)?;
-    let key = input::idempotency_key(request)?.map(|text| key_of(state, &text)).transpose()?;
+    let is_guest = Guest::of(request).is_some();
+    let key = input::idempotency_key(request)?
+        .filter(|_| !is_guest)
+        .map(|text| key_of(state, &text))
+        .transpose()?;
     let body: SendBody = {
         let bytes = input::body(request, payload, state.body_bytes_max, state.request_timeout).await?;
         input::json(request, &bytes, SEND_EXAMPLE)?
     };
 
-    let content = content_of(state, body)?;
-    let stored = send_one(state, &user, key, content, Bounds::new(state, asked)).await?;
+    let bounds = Bounds::new(state, asked);
+    let stored = match is_guest {
+        true => Box::pin(visitors::send(state, request, &user, body, bounds)).await?,
+        false => send_one(state, &user, key, content_of(state, body)?, bounds).await?,
+    };
     Ok(answer_send(state, &user, stored))
 }
 
@@ -311,7 +320,7 @@ pub(super) async fn get(state: web::Data<AppState>, request: HttpRequest) -> Htt
 }
 
 async fn try_get(state: &AppState, request: &HttpRequest) -> Result<HttpResponse, Problem> {
-    let user = user_of(request)?;
+    let user = visitors::reader_of(request)?;
     let query = Query::parse(request, &["after", "before", "limit"])?;
     let bounds = Bounds::new(state, query.quorum(state.request_timeout)?);
     let limit = query.number("limit", 1, u64::from(PAGE_MESSAGES_MAX))?;

@@ -3,8 +3,9 @@
 
 mod order;
 
+use super::messages::visitors::reader_of;
 use super::messages::written::{Calendar, push_message};
-use super::messages::{Bounds, Page, chat, read_page, stream_start, user_of, watch_user};
+use super::messages::{Bounds, Page, chat, read_page, stream_start, watch_user};
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::{StreamExt, stream};
 use order::{Now, Order};
@@ -43,7 +44,7 @@ fn now(state: &AppState) -> Now {
 }
 
 pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
-    let begun = user_of(&request).and_then(|user| Ok((user, stream_start(&request)?)));
+    let begun = reader_of(&request).and_then(|user| Ok((user, stream_start(&request)?)));
     let (user, after) = match begun {
         Ok(begun) => begun,
         Err(problem) => return problem.response(),

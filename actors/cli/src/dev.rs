@@ -6,7 +6,7 @@
 use crate::operate::certificate::{NodeHosts, Store};
 use ringwork_server::command::client::{CliError, NodeClient, write_line};
 use ringwork_server::command::table::{counted, in_words};
-use ringwork_server::modules::DevPort;
+use ringwork_server::modules::{DevPort, HasSockets};
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -235,6 +235,8 @@ pub(crate) async fn run_sites(
         let _ = writeln!(errors, "warning: this cluster has run with --tls, which is not given now");
     }
 
+    add_visitor_settings(&mut arguments.set, &nodes, is_closed);
+
     let program = std::env::current_exe()
         .map_err(|error| CliError::Failed(format!("cannot find the path of this program: {error}")))?;
     let mut signals = Signals::listen()?;
@@ -270,6 +272,21 @@ pub(crate) async fn run_sites(
     // This kills and reaps any remaining processes.
     drop(children);
     outcome
+}
+
+/// Lets pages log in with a name, unless an identity provider is given, and go on at another node.
+fn add_visitor_settings(settings: &mut Vec<String>, nodes: &[DevNode], is_closed: bool) {
+    let is_given = |key| settings.iter().any(|setting| setting.split('=').next().map(str::trim) == Some(key));
+    let has_login = is_closed
+        || ["visitors.development_login", "visitors.issuer", "security.required"].into_iter().any(is_given);
+    let login = (!has_login).then(|| "visitors.development_login=true".to_owned());
+
+    // Entities live at one site.
+    let has_sockets =
+        inventory::iter::<HasSockets>().next().is_some() && nodes.iter().all(|node| node.site == 0);
+    let urls = Vec::from_iter(nodes.iter().map(DevNode::url)).join(",");
+    let urls = (has_sockets && !is_given("visitors.urls")).then(|| format!("visitors.urls={urls}"));
+    settings.extend(login.into_iter().chain(urls));
 }
 
 /// `None` if a signal has ended the node. All nodes must then stop, because the signal is not seen again.

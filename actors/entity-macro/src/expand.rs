@@ -1,8 +1,8 @@
 //! Writes a message for each method, a client with the same methods, and the tables from which a node hosts them. All
 //! of it is in an unnamed constant, so it adds no names to the author's module.
 
-use crate::index;
 use crate::parse::{Argument, Entity, Method};
+use crate::{index, visitors};
 use proc_macro_crate::{FoundCrate, crate_name};
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
@@ -36,6 +36,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
         methods,
         indexes,
         errors,
+        ..
     } = entity;
     let ringwork = our_crate();
     let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
@@ -64,6 +65,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
     let (terms, queries, index_routes) =
         (index::terms(entity), index::queries(entity), index::routes(entity));
+    let (of_visitors, declarations) = (visitors::constants(entity), visitors::declarations(entity));
     quote! {
         #errors
 
@@ -105,11 +107,13 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                 const ROUTES: &'static [__ringwork::MethodRoute] = &[#(#routes),*];
                 const HAS_EVENTS_ROUTE: bool = #has_events_route;
                 #index_routes
+                #of_visitors
             }
 
             __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));
             __ringwork::declare!(__ringwork::Described(__ringwork::describe::<#state>));
             __ringwork::declare!(__ringwork::VIEW);
+            #declarations
         };
     }
 }
@@ -129,6 +133,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
         .chain([reply])
         .map(|kind| quote_spanned!(kind.span()=> __ringwork::is_value::<#kind>();));
     let context = method.takes_context.then(|| quote!(context,));
+    let (takes_context, allow) = (method.takes_context, visitors::allow(method.guard.as_ref(), state));
     let wait = is_async.then(|| quote!(.await));
     let route = method.permission.as_ref().map(|verb| route(&format!("{}.{verb}", entity.name), method));
 
@@ -148,6 +153,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 type Reply = #reply;
                 const NAME: &'static str = #name;
                 const WRITES: bool = #writes;
+                const TAKES_CONTEXT: bool = #takes_context;
 
                 fn is_declined(reply: &#reply) -> bool {
                     __ringwork::Type::<#reply>::OF.is_error(reply)
@@ -156,6 +162,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
 
             impl __ringwork::Handle for #message {
                 const IS_ASYNC: bool = #is_async;
+                const ALLOW: __ringwork::internal::Allow = #allow;
 
                 async fn handle(self, state: &mut #state, context: &mut __ringwork::Context) -> #reply {
                     <#state>::#ident(state, #context #(self.#idents),*) #wait

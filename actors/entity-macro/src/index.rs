@@ -64,13 +64,21 @@ pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn) -> Result<Inde
     let advice = "a renamed index is built again: remove `#[formerly]`";
     require(named(attributes, "formerly").next().is_none(), &ident, advice)?;
 
+    let route = named(attributes, "route").next().map(|route| parse::route_options(route, false));
+    let (permission, guard) = route.transpose()?.unzip();
+    require(
+        guard.flatten().is_none(),
+        &ident,
+        "an index shows all keys, so it has no guard: query it in a `visitor_route`",
+    )?;
+
     Ok(Index {
         version,
         conditions: named(attributes, "cfg").cloned().collect(),
         summary: parse::summary(attributes).unwrap_or_else(|| ident.to_string()),
         term: element_of(returned).unwrap_or(returned).clone(),
         has_one_term: element_of(returned).is_none(),
-        permission: named(attributes, "route").next().map(|it| parse::permission(it, false)).transpose()?,
+        permission,
         ident,
     })
 }

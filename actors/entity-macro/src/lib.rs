@@ -1,8 +1,10 @@
 //! `#[ringwork::entity]`. `parse` reads the author's `impl` and names its mistakes; `expand` writes the code.
 
 mod expand;
+mod folder;
 mod index;
 mod parse;
+mod visitors;
 
 use proc_macro::TokenStream;
 use quote::quote;
@@ -13,6 +15,10 @@ use quote::quote;
 /// - A method with `&mut self` writes, and one with `&self` reads. An `Err` or a panic undoes the call.
 /// - `&mut Context` or `&Context` may follow `self`. All other arguments and the reply are sent between nodes.
 /// - `#[route]` adds an HTTP route for a method. `#[route(permission = "pay")]` gives it a permission of its own.
+/// - `#[route(allow = is_member)]` opens it to the visitors for whom `fn is_member(&self, &Context) -> bool` holds.
+///   `allow = visitors` means all of them, and `allow = anybody` needs no login.
+/// - `events(type = Happened, allow = is_member)` opens the events, and names their type for the generated client.
+/// - `#[presence]` on `fn name(&mut self, visitor: String, is_here: bool)` tells a key who subscribes to it.
 /// - `#[index]` on `fn name(&self) -> Term` lets queries find a key by that term. It can have a `#[route]`, too.
 ///   `#[index(version = 2)]` builds it again after its code has changed.
 /// - `#[serde(default)]` lets callers leave an argument out.
@@ -31,4 +37,11 @@ pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let generated = generated.unwrap_or_else(syn::Error::into_compile_error);
     parse::remove_our_attributes(&mut block);
     quote!(#block #generated).into()
+}
+
+/// The files below a folder, for `Modules::public_files`. They become part of the program. The path begins at the
+/// folder of the source file. Hidden files and `node_modules` are left out.
+#[proc_macro]
+pub fn include_folder(path: TokenStream) -> TokenStream {
+    syn::parse(path).and_then(folder::expand).unwrap_or_else(syn::Error::into_compile_error).into()
 }

@@ -1,6 +1,7 @@
 //! Reads the `impl` of an entity. Each error is at the author's line, and says what to write.
 
 use crate::index::{self, Index};
+use crate::visitors;
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote_spanned};
 use std::collections::BTreeMap;
@@ -22,6 +23,9 @@ pub(crate) struct Entity {
     pub(crate) present_name: String,
     pub(crate) state: Type,
     pub(crate) has_events_route: bool,
+    /// From `events(type = …, allow = …)`.
+    pub(crate) event: Option<Type>,
+    pub(crate) events_guard: Option<Ident>,
     pub(crate) version: u32,
     /// The functions that convert a state, by the last version that they take.
     pub(crate) conversions: BTreeMap<u32, Ident>,
@@ -45,6 +49,9 @@ pub(crate) struct Method {
     pub(crate) reply: TokenStream,
     /// Such as `write`, if it has a route.
     pub(crate) permission: Option<String>,
+    /// From `allow = …`.
+    pub(crate) guard: Option<Ident>,
+    pub(crate) is_presence: bool,
 }
 
 pub(crate) struct Argument {
@@ -102,6 +109,8 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         present_name,
         state,
         has_events_route: false,
+        event: None,
+        events_guard: None,
         version: 1,
         conversions,
         methods,
@@ -113,7 +122,7 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
     while input.parse::<Option<Token![,]>>().is_ok() && !input.is_empty() {
         let option: Ident = input.parse().map_err(|error| Error::new(error.span(), advice))?;
         match option.to_string().as_str() {
-            "events" => entity.has_events_route = true,
+            "events" => visitors::parse_events(input, &mut entity)?,
             "version" => entity.version = version(input)?,
             "formerly" => {
                 entity.name = entity_name(&input.parse::<Token![=]>().and_then(|_| input.parse())?)?
@@ -221,7 +230,8 @@ fn method(function: &ImplItemFn, entity: &Entity) -> Result<Option<Method>> {
         require(writes || reference.mutability.is_none(), reference, advice)?;
     }
 
-    Ok(Some(Method {
+    let (permission, guard) = route.map(|route| route_options(route, writes)).transpose()?.unzip();
+    let method = Method {
         name: stored_name(function, entity)?,
         conditions: named(&function.attrs, "cfg").cloned().collect(),
         summary: summary(&function.attrs).unwrap_or_else(|| ident.to_string()),
@@ -233,9 +243,12 @@ fn method(function: &ImplItemFn, entity: &Entity) -> Result<Option<Method>> {
             ReturnType::Default => quote_spanned!(ident.span()=> ()),
             ReturnType::Type(_, kind) => owned(kind.to_token_stream(), &entity.state)?,
         },
-        permission: route.map(|route| permission(route, writes)).transpose()?,
+        permission,
+        guard: guard.flatten(),
+        is_presence: named(&function.attrs, "presence").next().is_some(),
         ident,
-    }))
+    };
+    visitors::check(&method, entity).map(|()| Some(method))
 }
 
 pub(crate) fn summary(attributes: &[Attribute]) -> Option<String> {
@@ -247,18 +260,25 @@ pub(crate) fn summary(attributes: &[Attribute]) -> Option<String> {
         .filter(|text| !text.is_empty())
 }
 
-pub(crate) fn permission(route: &Attribute, writes: bool) -> Result<String> {
-    let mut permission = if writes { "write" } else { "read" }.to_owned();
+/// The permission and the guard.
+pub(crate) fn route_options(route: &Attribute, writes: bool) -> Result<(String, Option<Ident>)> {
+    let (mut permission, mut guard) = (None, None);
     if !matches!(route.meta, Meta::Path(_)) {
-        let mut given = None;
         let parsed = route.parse_nested_meta(|option| {
-            require(option.path.is_ident("permission"), route, "")?;
-            option.value()?.parse().map(|literal| given = Some(literal))
+            let is_new = match option.path.require_ident()?.to_string().as_str() {
+                "permission" => permission.replace(option.value()?.parse()?).is_none(),
+                "allow" => guard.replace(option.value()?.parse()?).is_none(),
+                _ => false,
+            };
+            require(is_new, route, "")
         });
-        let wrong = || Error::new(route.span(), "write `#[route]`, or `#[route(permission = \"name\")]`");
-        permission = word(&parsed.ok().and(given).ok_or_else(wrong)?)?;
+        let advice =
+            "write `#[route]`, or `#[route(permission = \"name\")]`; `allow = guard` opens it to visitors";
+        require(parsed.is_ok() && (permission.is_some() || guard.is_some()), route, advice)?;
     }
-    Ok(permission)
+
+    let usual = if writes { "write" } else { "read" };
+    Ok((permission.as_ref().map_or(Ok(usual.to_owned()), word)?, guard))
 }
 
 fn argument(typed: &PatType, state: &Type) -> Result<Argument> {
@@ -307,7 +327,7 @@ pub(crate) fn remove_our_attributes(block: &mut ItemImpl) {
     for item in &mut block.items {
         let ImplItem::Fn(function) = item else { continue };
         function.attrs.retain(|it| {
-            !["route", "convert", "formerly", "index"].iter().any(|ours| it.path().is_ident(ours))
+            !["route", "convert", "formerly", "index", "presence"].iter().any(|ours| it.path().is_ident(ours))
         });
         for input in &mut function.sig.inputs {
             if let FnArg::Typed(typed) = input {

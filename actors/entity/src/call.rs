@@ -1,8 +1,8 @@
 //! A call of an entity, from its sender to its method.
 //!
-//! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`caller`], [`coverage`],
-//! [`entity`], [`state`], [`collection`], [`inspect`], [`inner_calls`], `trace`, [`client`], [`query`], [`context`],
-//! [`method`].
+//! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`topic`], [`caller`],
+//! [`sharing`], [`feed`], [`presence`], [`subscription`], [`coverage`], [`entity`], [`state`], [`collection`],
+//! [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`], [`method`].
 
 pub(crate) mod caller;
 pub(crate) mod client;
@@ -11,12 +11,18 @@ pub(crate) mod context;
 pub(crate) mod coverage;
 pub(crate) mod encoding;
 pub(crate) mod entity;
+pub(crate) mod feed;
 pub(crate) mod fields;
+pub(crate) mod following;
 pub(crate) mod inner_calls;
 pub(crate) mod inspect;
 pub(crate) mod method;
+pub(crate) mod presence;
 pub(crate) mod protocol;
 pub(crate) mod query;
+pub(crate) mod sharing;
 pub(crate) mod state;
+pub(crate) mod subscription;
+pub(crate) mod topic;
 #[cfg(feature = "simulation")]
 pub(crate) mod trace;

@@ -4,6 +4,7 @@ use ringwork_core::internal::quarantine::QUARANTINED;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::WireError;
+use ringwork_http::visitors::quota::Exceeded;
 use ringwork_server::modules::Problem;
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,13 @@ pub enum EntityError {
         /// The id of the newest event.
         newest: u64,
     },
+    /// The guard does not let this visitor in.
+    #[error("the guard does not allow this")]
+    Denied,
+    /// The call of a visitor would create a key, which has to be counted first.
+    #[doc(hidden)]
+    #[error("{}", Exceeded::NewKeys)]
+    NewKey,
 }
 
 impl EntityError {
@@ -98,11 +106,13 @@ impl From<WireError> for EntityError {
 impl From<EntityError> for Problem {
     fn from(error: EntityError) -> Self {
         match error {
-            EntityError::Refused(why) => Self::refused(&Refusal::Unavailable(why)),
+            EntityError::Refused(why) => Self::refused(&Refusal::Unavailable(why.clone())).because(&why),
             EntityError::Unknown => {
                 Self::unknown(format!("{error}. A repeat is safe with the same Idempotency-Key"))
             }
             EntityError::Conflict => Self::conflict("idempotency-key-reused", error.to_string()),
+            EntityError::Denied => Self::forbidden(error.to_string()),
+            EntityError::NewKey => Exceeded::NewKeys.into(),
             EntityError::Wrong(why) => Self::bad_request("bad-call", why),
             EntityError::Failed(why) => Self::failed(format!("{why}; nothing was written")),
             EntityError::Behind { newest } => {

@@ -6,11 +6,38 @@
 use crate::call::protocol::Frame;
 use crate::raft::message::{Message, Record};
 use crate::raft::trial::Group;
+use crate::service::socket::message::{self, Incoming, Reader};
 use crate::store::disk::{Table, entry_key, logs_id, parse};
 use bytes::Bytes;
 use ringwork_core::module::store::Store;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::wire::codec;
+
+/// What a socket makes of bytes that come in pieces of this size. An error is `None`, and the end.
+pub(crate) fn socket_in_pieces(input: &[u8], piece_bytes: usize) -> Vec<Option<Incoming>> {
+    let (mut reader, mut found) = (Reader::new(0), Vec::new());
+    for piece in input.chunks(piece_bytes) {
+        reader.received.extend_from_slice(piece);
+        while let Some(next) = reader.next().transpose() {
+            found.push(next.ok());
+            if found.last() == Some(&None) {
+                return found;
+            }
+        }
+    }
+    found
+}
+
+/// Reads what a visitor sends. It must not matter how the bytes arrive.
+pub fn socket(input: &[u8]) {
+    let found = socket_in_pieces(input, usize::MAX);
+    assert_eq!(found, socket_in_pieces(input, 3));
+
+    let texts = found
+        .iter()
+        .filter_map(|it| if let Some(Incoming::Text(text)) = it { Some(&text[..]) } else { None });
+    texts.chain([input]).for_each(|text| drop(message::Message::parse(text)));
+}
 
 /// Reads a frame of another node, and gives its messages to a working group.
 pub fn raft_messages(input: &[u8]) {

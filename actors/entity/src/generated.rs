@@ -22,12 +22,15 @@ pub mod internal {
     pub use crate::call::client::Entities;
     pub use crate::call::entity::Index;
     pub use crate::call::fields::Fields;
+    pub use crate::call::method::{Allow, Guarding, TellPresence};
     pub use crate::call::query::{IndexQuery, Indexed, query};
     pub use crate::error::EntityError;
+    pub use crate::service::catalog::OpenEntity;
     pub use crate::service::routes::Registered;
     pub use crate::service::routes::index::{IndexRoute, TermField};
     pub use ringwork_core::module::entries::decode;
     pub use ringwork_core::wire::WireError;
+    pub use ringwork_server::modules::HasSockets;
 }
 
 /// The dashboard has this view if the program has an entity.

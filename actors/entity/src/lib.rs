@@ -35,13 +35,16 @@ pub use ringwork_node::{declare, internal, modules, node, prelude, program, serv
 
 /// What a program with entities needs, in one import.
 pub mod entities {
-    pub use crate::call::client::{Entities, Event, Follower, Key, Request};
+    pub use crate::call::client::{Entities, Key, Request};
     pub use crate::call::collection::{Log, Map};
     pub use crate::call::context::Context;
     pub use crate::call::entity::{Entity, OwnKey, Recipient, TimerCall};
+    pub use crate::call::following::{Event, Follower, Watcher};
     pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
     pub use crate::service::registration::{HostEntities, ServeEntities};
+    pub use ringwork_entity_macro::include_folder;
+    pub use ringwork_node::modules::Visitor;
     #[doc(no_inline)]
     pub use ringwork_node::prelude::{CallId, Effect, LoggedIn, Modules, Problem, web};
 }

@@ -50,6 +50,12 @@ pub enum Mutant {
     SortMessagesById,
     /// A node that starts does not say that it knows collections, as those of earlier releases.
     HideCollectionsFeature,
+    /// A subscription relies on a read that has come before its feed had a position.
+    ReadBeforePosition,
+    /// A change of elements alone leaves the state as it is, so no subscription learns of it.
+    IgnoreChangedElements,
+    /// A guard runs before its call waits for the key.
+    GuardBeforeQueue,
 }
 
 #[cfg(feature = "mutants")]

@@ -1,9 +1,13 @@
 //! Entities as part of a program: routes, commands and registration.
 //!
-//! Each module imports only from those before it: [`admin`], [`commands`], [`push`], [`routes`], [`registration`].
+//! Each module imports only from those before it: [`admin`], [`push`], [`routes`], [`catalog`], [`typescript`],
+//! [`socket`], [`commands`], [`registration`].
 
 pub(crate) mod admin;
+pub(crate) mod catalog;
 pub(crate) mod commands;
 pub(crate) mod push;
 pub(crate) mod registration;
 pub(crate) mod routes;
+pub(crate) mod socket;
+pub(crate) mod typescript;

@@ -2,7 +2,7 @@
 //! and typed calls, and knows no module; `ringwork-server` adds the routes of operators and of modules.
 //!
 //! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
-//! (admission control), `access` (logins), `audit` and `unread` (unread request bodies).
+//! (admission control), `access` and `guest` (logins), `audit` and `unread` (unread request bodies).
 //! `session` has the same for a module's own protocol.
 
 pub mod access;
@@ -15,6 +15,7 @@ pub mod changes;
 mod connection;
 pub mod event_stream;
 pub mod for_modules;
+pub mod guest;
 pub mod input;
 pub mod listener;
 mod metric;
@@ -35,6 +36,7 @@ mod unread;
 pub use admission::Door;
 pub use admission::{Http2Routes, InFlightLimit, admit};
 pub use budget::AnswerBudget;
+pub use connection::handover::{RawStream, take_connection};
 pub use connection::read_requests_in_pieces;
 #[doc(hidden)]
 pub use listener::serve_stream;

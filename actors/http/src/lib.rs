@@ -11,3 +11,4 @@ pub mod compat {}
 pub mod front;
 pub mod percent;
 pub mod security;
+pub mod visitors;

@@ -6,13 +6,14 @@
 //! `attempts` (login throttling), `proxies` (the address of a client), and the checks below.
 
 pub mod account;
-mod attempts;
+pub(crate) mod attempts;
 pub mod password;
 pub mod permission;
 pub mod proxies;
 #[cfg(test)]
 mod tests;
 
+use crate::visitors::Visitors;
 use account::{ADMINISTRATOR, Accounts};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
@@ -143,7 +144,8 @@ pub struct Security {
     /// The metadata that the accounts were read from.
     followed: Mutex<Option<Arc<Metadata>>>,
     /// Signalled when a client may have lost access.
-    changes: watch::Sender<()>,
+    pub(crate) changes: watch::Sender<()>,
+    visitors: Option<Arc<Visitors>>,
     /// Requests with a wrong login, or none.
     pub logins_failed: Counter,
     /// Requests of accounts that lack a permission.
@@ -168,9 +170,28 @@ impl Security {
             proxies: ArcSwap::default(),
             followed: Mutex::default(),
             changes: watch::Sender::new(()),
+            visitors: None,
             logins_failed: Counter::default(),
             requests_forbidden: Counter::default(),
         }
+    }
+
+    /// Lets guests in.
+    #[doc(hidden)]
+    pub fn with_visitors(self, visitors: Option<Visitors>) -> Self {
+        Self { visitors: visitors.map(Arc::new), ..self }
+    }
+
+    /// `None` if neither the program nor the settings have any.
+    #[doc(hidden)]
+    pub fn visitors(&self) -> Option<&Arc<Visitors>> {
+        self.visitors.as_ref()
+    }
+
+    /// Has the logins of open streams and sockets checked again.
+    #[doc(hidden)]
+    pub fn recheck(&self) {
+        self.changes.send_replace(());
     }
 
     /// Whether requests need encryption and a login.

@@ -55,7 +55,8 @@ pub mod modules {
     #[doc(inline)]
     pub use ringwork_server::modules::{
         ActorAt, ActorFactory, Actors, AppState, At, CallError, Calls, Claimed, Following, FollowingAll,
-        LoggedIn, Metric, Module, Modules, Needed, Permissions, Problem, Route, Routes, Service, events,
+        LoggedIn, Metric, Module, Modules, Needed, Permissions, Problem, Route, Routes, Service, Visitor,
+        events,
     };
     #[doc(hidden)]
     pub use ringwork_server::modules::{

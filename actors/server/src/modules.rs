@@ -2,9 +2,11 @@
 //! Built-in and custom modules use the same interface.
 
 mod declarations;
+mod open;
 
 use crate::command::client::CliError;
 use crate::settings::Settings;
+use crate::settings::visitors::VisitorSettings;
 use actix_web::web;
 use clap::ArgMatches;
 use ringwork_cluster::actor::{ActorModule, OfActor, VnodeHandle};
@@ -17,6 +19,7 @@ use ringwork_http::front::overlap::KeyOfPath;
 use ringwork_http::front::session::Serve;
 use ringwork_http::front::{ModuleStates, listener};
 use ringwork_http::security::permission::Classify;
+use ringwork_http::visitors::routes::{OpenRoute, OpenRoutes};
 use ringwork_runtime::node::{Node, NodeBuilder};
 use serde::de::DeserializeOwned;
 use std::any::Any;
@@ -25,13 +28,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 #[doc(hidden)]
-pub use declarations::{CommandHelp, DashboardView, ShownInHelp};
+pub use declarations::{CommandHelp, DashboardView, HasSockets, ShownInHelp};
 pub use ringwork_cluster::actor::{ActorAt, ActorFactory};
 pub use ringwork_cluster::request::Service;
 pub use ringwork_cluster::request::{At, CallError, Claimed, Following, FollowingAll};
 pub use ringwork_http::front::for_modules::{LoggedIn, events};
 pub use ringwork_http::front::{AppState, Metric, Problem};
 pub use ringwork_http::security::permission::{Needed, Permissions, Route};
+pub use ringwork_http::visitors::Visitor;
 
 /// How a handler calls a module of items: `calls.at("ann").run(…)`.
 pub type Calls<M> = web::Data<Service<OfItems<M>>>;
@@ -109,6 +113,9 @@ struct Rest {
     stopping: Vec<Stopping>,
     metrics: Vec<Metric>,
     permissions: Vec<Classify>,
+    open_routes: Vec<OpenRoute>,
+    opened_by_author: Option<OpenRoute>,
+    folders: Vec<open::Folder>,
     keys_of_paths: Vec<KeyOfPath>,
     ports: Vec<(Port, MakeServe)>,
     recovery: Option<(&'static str, BeginRecovery)>,
@@ -253,6 +260,8 @@ impl Module {
 pub struct Modules {
     /// Their routes come before those of operators.
     built_in: Vec<MakeModule>,
+    /// An author's open routes come before the closed ones, so a guest's request never gets to those.
+    open: Vec<MakeModule>,
     modules: Vec<MakeModule>,
     /// Names of the sections with settings of these modules.
     sections: Vec<&'static str>,
@@ -433,6 +442,7 @@ impl Modules {
     /// Adds the modules and commands of `others`.
     pub fn extend(mut self, others: Self) -> Self {
         self.built_in.extend(others.built_in);
+        self.open.extend(others.open);
         self.modules.extend(others.modules);
         self.sections.extend(others.sections);
         for other in others.commands {
@@ -459,7 +469,8 @@ impl Modules {
             };
             return Err(format!("module.{name}: there is no such section; this program has {known}"));
         }
-        self.built_in.into_iter().chain(self.modules).map(|make| make(settings)).collect()
+        VisitorSettings::check(settings)?;
+        self.built_in.into_iter().chain(self.open).chain(self.modules).map(|make| make(settings)).collect()
     }
 
     /// How each service is recovered. A module whose settings are missing is left out.
@@ -492,6 +503,11 @@ impl Hosted {
     /// The modules' functions that map requests to permissions.
     pub(crate) fn permissions(&self) -> Vec<Classify> {
         self.0.iter().flat_map(|module| module.permissions.iter().copied()).collect()
+    }
+
+    pub(crate) fn open_routes(&self) -> Result<OpenRoutes, String> {
+        let built_in = self.0.iter().flat_map(|module| module.open_routes.iter().cloned()).collect();
+        OpenRoutes::of(built_in, self.0.iter().filter_map(|module| module.opened_by_author.clone()).collect())
     }
 
     /// Binds the modules' addresses. The error names the setting.
@@ -527,12 +543,14 @@ impl Hosted {
 
     /// Runs the start hooks. Returns the routes and the stop hooks.
     pub(crate) fn routes(self, node: &Node, app: &web::Data<AppState>) -> (Vec<Routes>, Vec<Stopping>) {
-        let (mut all, mut stopping) = (Vec::new(), Vec::new());
+        let (mut all, mut stopping, mut folders) = (Vec::new(), Vec::new(), Vec::new());
         for module in self.0 {
             module.started.into_iter().for_each(|started| started(node));
             all.extend(module.routes.into_iter().filter_map(|make| make(node, app)));
             stopping.extend(module.stopping);
+            folders.extend(module.folders);
         }
+        all.extend(open::routes_of(folders));
         (all, stopping)
     }
 }

@@ -2,6 +2,8 @@
 //! them in order. It chooses the number of threads and decides when the node is ready. It is independent of the command
 //! line.
 
+mod visitors;
+
 use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::settings::methods::MethodSettings;
@@ -217,14 +219,19 @@ async fn start_serving(
     let links = Box::new(operate::replication::Http::new(settings));
     let operators =
         Module::without_vnodes().routes(operate::routes).state(|node| Some(node.start_replication(links)));
-    let (builder, mut hosted) = Modules::default()
-        .add(operators)
-        .extend(modules)
-        .host(builder, settings)
-        .map_err(ServeError::Module)?;
+    let (builder, mut hosted) =
+        modules.built_in(|_| operators).host(builder, settings).map_err(ServeError::Module)?;
     let ports = hosted.listen().map_err(ServeError::Module)?;
 
-    let security = Security::new(Some(certificates), hosted.permissions(), Clock::system());
+    // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
+    let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
+    let visitors = hosted
+        .open_routes()
+        .and_then(|routes| visitors::of(settings, routes, connections_max))
+        .map_err(ServeError::Module)?;
+
+    let security =
+        Security::new(Some(certificates), hosted.permissions(), Clock::system()).with_visitors(visitors);
     security.require(settings.security.required);
     let security = Arc::new(security);
     let run_time =
@@ -246,13 +253,12 @@ async fn start_serving(
     let state = AppState { modules: states, ..state_of(settings, &node, address, closes.clone(), security) };
     let state = web::Data::new(state);
     follow_accounts(&node, &state.security, closes);
+    visitors::follow_keys(settings, state.clone());
     operate::overview::answer_members(&state);
     operate::history::record(&state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let spawner = node.core().spawner.clone();
 
-    // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
-    let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
     let bounds = Bounds {
         workers,
         connections_max,

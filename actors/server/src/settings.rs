@@ -24,6 +24,7 @@ mod sources;
 pub(crate) mod streams;
 mod table;
 mod values;
+pub(crate) mod visitors;
 
 #[doc(hidden)]
 pub use declared::{Rule, SettingsOfModule};

@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{collections, compare, middle, servers};
+use super::{collections, compare, middle, servers, sockets};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,7 +11,7 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 5] = ["calls", "collections", "ten-million", "before", "idle"];
+pub const PARTS: [&str; 6] = ["calls", "collections", "ten-million", "before", "idle", "sockets"];
 const ENTITY_BYTES: usize = 1024;
 const IDLE_KEYS: [u64; 2] = [100_000, 1_000_000];
 /// Until then the receipts of the last calls are removed, and the store merges its files.
@@ -147,6 +147,9 @@ pub async fn measure(
     }
     if is_wanted("collections") || is_wanted("ten-million") {
         collections::sizes(suite, &programs, is_wanted("ten-million"), table).await?;
+    }
+    if is_wanted("sockets") {
+        sockets::measure(suite, &programs, table).await?;
     }
     if is_wanted("idle") { idle(suite, &programs, table).await } else { Ok(()) }
 }

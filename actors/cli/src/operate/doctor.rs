@@ -305,6 +305,9 @@ fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs,
         findings.check_machine(name, report);
         findings.check_disk(name, &report.disk_state);
         findings.check_security(name, report, overview.now_ms);
+        for (is_problem, found) in report.visitors.iter().flatten() {
+            findings.add("visitors", *is_problem, format!("at {name}, {found}"), "see docs/visitors.md");
+        }
         for (is_problem, found) in report.entities.iter().flatten() {
             let advice = "your program's 'entities status' shows the groups, and its 'entities show' a key";
             findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
@@ -344,6 +347,7 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
+    checks.extend(overview.reports.values().any(|report| report.visitors.is_some()).then_some("visitors"));
     checks.extend(overview.replication.is_some().then_some("replication"));
     if arguments.node.json {
         write_line(output, &json_line(&json!({ "checks": checks, "findings": findings })))?;

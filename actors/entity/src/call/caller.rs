@@ -4,11 +4,13 @@
 use crate::call::protocol::{
     Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, TOO_OLD, Task,
 };
+use crate::call::topic::GroupTopics;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
-use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_MAX};
+use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_MAX, VISITORS_FEATURE};
 use crate::store::rows::Address;
+use futures_util::future::BoxFuture;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
@@ -59,18 +61,28 @@ struct Search {
 /// Serves a request on this node.
 pub(crate) type ServeHere = Box<dyn Fn(Request, ReplyTo) + Send + Sync>;
 
+/// Starts a task on the thread of a group's worker. Returns false if there is none.
+pub(crate) type Spawn = Box<dyn Fn(GroupId, BoxFuture<'static, ()>) -> bool + Send + Sync>;
+
 pub(crate) struct Caller {
     pub(crate) node: Arc<NodeCore>,
     /// One for each follower of events.
     pub(crate) followers: Arc<Permits>,
     serve_here: ServeHere,
+    pub(crate) spawn: Spawn,
     searches: Vec<Mutex<Search>>,
+    topics: Vec<GroupTopics>,
 }
 
 impl Caller {
-    pub(crate) fn new(node: Arc<NodeCore>, serve_here: ServeHere) -> Self {
+    pub(crate) fn new(node: Arc<NodeCore>, serve_here: ServeHere, spawn: Spawn) -> Self {
+        let topics = (0..GROUPS_MAX).map(|_| GroupTopics::default()).collect();
         let searches = (0..GROUPS_MAX).map(|_| Mutex::default()).collect();
-        Self { followers: Permits::new(node.limits.watchers_max), node, serve_here, searches }
+        Self { followers: Permits::new(node.limits.watchers_max), node, serve_here, spawn, searches, topics }
+    }
+
+    pub(crate) fn topics(&self, group: GroupId) -> &GroupTopics {
+        &self.topics[usize::from(group)]
     }
 
     pub(crate) fn new_id(&self) -> CallId {
@@ -95,20 +107,31 @@ impl Caller {
 
     /// The names of those among `nodes` that lack [`COLLECTIONS_FEATURE`]. One that has not said anything yet does not
     /// count, or each join would switch the feature off for a moment.
-    pub(crate) fn outdated(&self, mut nodes: Vec<NodeId>) -> Option<String> {
+    pub(crate) fn outdated(&self, nodes: Vec<NodeId>) -> Option<String> {
+        self.lacking(COLLECTIONS_FEATURE, nodes)
+    }
+
+    fn lacking(&self, feature: &str, mut nodes: Vec<NodeId>) -> Option<String> {
         let metadata = self.node.metadata.current();
-        nodes.retain(|node| {
-            metadata.said(*node).is_some_and(|said| !said.features.contains(COLLECTIONS_FEATURE))
-        });
+        nodes.retain(|node| metadata.said(*node).is_some_and(|said| !said.features.contains(feature)));
         (!nodes.is_empty()).then(|| self.names(&nodes))
     }
 
     /// The error names the members that keep that feature from being used.
     pub(crate) fn upgrade(&self) -> Result<(), String> {
-        if self.node.metadata.is_active(COLLECTIONS_FEATURE) {
+        self.support(COLLECTIONS_FEATURE)
+    }
+
+    pub(crate) fn support(&self, feature: &str) -> Result<(), String> {
+        if self.node.metadata.is_active(feature) {
             return Ok(());
         }
-        self.outdated(self.members()).map_or(Ok(()), Err)
+        self.lacking(feature, self.members()).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn require_visitors(&self) -> Result<(), EntityError> {
+        self.support(VISITORS_FEATURE)
+            .map_err(|outdated| EntityError::before_upgrade("visitors and watches", &outdated))
     }
 
     pub(crate) fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
@@ -255,7 +278,10 @@ impl Caller {
         let mut answer =
             self.begin(to, Request::Leader { leader, group, within, task: task.clone() }, within);
 
-        let is_held = matches!(task, Task::Read(Read::Events { after: Some(_), .. }));
+        let is_held = matches!(
+            task,
+            Task::Read(Read::Events { after: Some(_), .. }) | Task::Changes { after: Some(_), .. }
+        );
         let mut patience = if is_held { EVENTS_WAIT + 2 * DOUBT_AFTER } else { DOUBT_AFTER };
         loop {
             if let Ok(answer) = timeout(patience.min(left()), &mut answer).await {
@@ -280,10 +306,11 @@ impl Caller {
         within: Duration,
     ) -> Result<Blob, EntityError> {
         let begun = self.node.clock.moment();
-        let writes = !matches!(
-            task,
-            Task::Read(_) | Task::Copy(_) | Task::Call(Call { identity: Identity::Read, .. })
-        );
+        if matches!(task, Task::Visit(..) | Task::Changes { .. } | Task::Presence(_)) {
+            self.require_visitors()?;
+        }
+
+        let writes = task.writes();
         let mut may_be_done = false;
         let mut pause = Duration::from_millis(1);
 
@@ -305,7 +332,8 @@ impl Caller {
                 // No attempt has run, so only this node's clock is behind.
                 (
                     Err(Fault::ReceiptExpired(horizon)),
-                    Task::Call(Call { identity: Identity::Call(id), .. }),
+                    Task::Call(Call { identity: Identity::Call(id), .. })
+                    | Task::Visit(Call { identity: Identity::Call(id), .. }, _),
                 ) if !may_be_done => {
                     *id = CallId::of(self.node.stamp_above(horizon.time()));
                 }
@@ -343,6 +371,15 @@ impl Caller {
         group: GroupId,
         read: Read,
     ) -> Result<T, EntityError> {
-        Ok(codec::decode(&self.run(group, Task::Read(read), WITHIN).await?)?)
+        self.ask(group, Task::Read(read)).await
+    }
+
+    /// The future is boxed, so that a subscription is small while it waits.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        group: GroupId,
+        task: Task,
+    ) -> Result<T, EntityError> {
+        Ok(codec::decode(&Box::pin(self.run(group, task, WITHIN)).await?)?)
     }
 }

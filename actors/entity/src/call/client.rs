@@ -4,18 +4,18 @@ use crate::call::caller::{Caller, WITHIN};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Message, Target, Value};
 use crate::call::inner_calls::{Begun, Digests, Origin};
-use crate::call::protocol::{Call, Events, Identity, Read, Task};
+use crate::call::protocol::{Call, Guest, Identity, Purpose, Task, Visit};
 use crate::call::state::for_digest;
 use crate::error::EntityError;
+use crate::store::disk::GroupId;
 use crate::store::rows::Address;
 use futures_util::future::BoxFuture;
 use ringwork_core::module::entries::decode;
 use ringwork_core::wire::blob::Blob;
-use ringwork_platform::post::Permit;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use ringwork_http::front::guest;
+use ringwork_http::visitors::Visitor;
+use ringwork_http::visitors::quota::Quota;
 use sha1::{Digest, Sha1};
-use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -63,11 +63,6 @@ impl<E: Entity> Entities<E> {
             address: Address::new(E::NAME, key.as_bytes()),
         }
     }
-
-    /// The events of a key that follow the one with the id `after`; with `None`, those from now on.
-    pub async fn follow(&self, key: &str, after: Option<u64>) -> Result<Follower, EntityError> {
-        Follower::begin(self.key(key), after).await
-    }
 }
 
 /// A key to which calls are sent.
@@ -77,35 +72,51 @@ pub struct Key {
     address: Result<Address, EntityError>,
 }
 
+impl Key {
+    pub(crate) fn of(caller: Arc<Caller>, address: Address) -> Self {
+        Self { caller, origin: None, address: Ok(address) }
+    }
+
+    /// A call whose reply stays encoded, unless the caller names its type.
+    pub(crate) fn request<R>(
+        self,
+        method: &str,
+        writes: bool,
+        arguments: Result<Vec<u8>, EntityError>,
+    ) -> Request<R> {
+        let Self { caller, origin, address } = self;
+        let call = address.and_then(|address| {
+            let arguments = arguments?;
+            EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
+            let identity = if writes { Identity::Call(caller.new_id()) } else { Identity::Read };
+            Ok(Call::new(address, method.to_owned(), arguments.into(), identity))
+        });
+
+        let (once, quota, takes_context) = Default::default();
+        Request { caller, origin, call, once, within: WITHIN, quota, takes_context, is_declined: |_| false }
+    }
+}
+
 impl Target for Key {
     type Output<R> = Request<R>;
 
     fn take<M: Message>(self, message: M) -> Request<M::Reply> {
-        let call = self.address.and_then(|address| {
-            let arguments = encode(&message)?;
-            EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
-            let identity = if M::WRITES { Identity::Call(self.caller.new_id()) } else { Identity::Read };
-            Ok(Call {
-                address,
-                method: M::NAME.to_owned(),
-                arguments: arguments.into(),
-                user: None,
-                identity,
-            })
-        });
-        let Self { caller, origin, .. } = self;
-        Request { caller, origin, call, once: None, within: WITHIN, is_declined: M::is_declined }
+        let request = self.request(M::NAME, M::WRITES, encode(&message));
+        Request { takes_context: M::TAKES_CONTEXT, is_declined: M::is_declined, ..request }
     }
 }
 
 /// A call that is sent when it is awaited. It takes effect at most once.
 #[must_use = "a call is sent when it is awaited"]
 pub struct Request<R> {
-    caller: Arc<Caller>,
+    pub(crate) caller: Arc<Caller>,
     origin: Option<Arc<Origin>>,
-    call: Result<Call, EntityError>,
+    pub(crate) call: Result<Call, EntityError>,
     once: Option<Once>,
     within: Duration,
+    /// That of the guest for whom the call is made.
+    pub(crate) quota: Option<Arc<Quota>>,
+    pub(crate) takes_context: bool,
     is_declined: fn(&R) -> bool,
 }
 
@@ -131,6 +142,29 @@ impl<R> Request<R> {
             call.user = user.map(str::to_owned);
         }
         self
+    }
+
+    /// Makes the call as a visitor: the method's guard decides, and the method gets the visitor from its context.
+    pub fn by_visitor(self, visitor: &Visitor) -> Self {
+        self.guarded(Some(visitor))
+    }
+
+    /// The same for a guest of this node, if there is one, and within its quota.
+    pub(crate) fn by_guest(self, guest: Option<&guest::Guest>) -> Self {
+        let Some(guest) = guest else { return self };
+        Self { quota: Some(guest.quota.clone()), ..self }.guarded(guest.visitor())
+    }
+
+    fn guarded(mut self, visitor: Option<&Visitor>) -> Self {
+        if let Ok(call) = &mut self.call {
+            let purpose = Purpose::Call { may_create: self.quota.is_none() };
+            call.visit = Some(Box::new(Visit { guests: vec![Guest(visitor.cloned())], purpose }));
+        }
+        self
+    }
+
+    pub(crate) async fn encoded_reply(self) -> Result<Blob, EntityError> {
+        Ok(send(self.caller, self.origin, self.call?, self.once, self.quota, self.within).await?.0)
     }
 }
 
@@ -189,6 +223,7 @@ fn send(
     origin: Option<Arc<Origin>>,
     mut call: Call,
     once: Option<Once>,
+    quota: Option<Arc<Quota>>,
     within: Duration,
 ) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
@@ -198,6 +233,12 @@ fn send(
             (Some((name, written)), _, Identity::Call(_)) => {
                 EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
                 let arguments = written.unwrap_or_else(|| for_digest(&call.arguments));
+                // No header can have such a name, so a guest cannot use up the keys of others.
+                let name = match call.guest() {
+                    Some(Guest(Some(visitor))) => format!("\0v{}", visitor.own_key(&name)),
+                    Some(Guest(None)) => format!("\0a{name}"),
+                    None => name,
+                };
                 call.identity = Identity::Once(name, digest(&call.method, call.user.as_deref(), arguments));
             }
             (None, Some(origin), Identity::Call(_)) => {
@@ -205,8 +246,31 @@ fn send(
             }
             _ => {}
         }
-        Ok((caller.run(group, Task::Call(call), within).await?, None))
+
+        let reply = match quota {
+            Some(quota) => Box::pin(send_within_quota(&caller, group, Task::of(call), &quota, within)).await,
+            None => caller.run(group, Task::of(call), within).await,
+        };
+        Ok((reply?, None))
     })
+}
+
+/// Only the leader knows whether a key is new, so the first call of a key is sent twice.
+async fn send_within_quota(
+    caller: &Arc<Caller>,
+    group: GroupId,
+    mut task: Task,
+    quota: &Quota,
+    within: Duration,
+) -> Result<Blob, EntityError> {
+    let deadline = caller.node.clock.moment() + within;
+    match (caller.run(group, task.clone(), within).await, &mut task) {
+        (Err(EntityError::NewKey), Task::Visit(_, visit)) if quota.new_key().is_ok() => {
+            visit.purpose = Purpose::Call { may_create: true }
+        }
+        (reply, _) => return reply,
+    }
+    caller.run(group, task, deadline.saturating_sub(caller.node.clock.moment())).await
 }
 
 async fn send_inner(
@@ -225,7 +289,7 @@ async fn send_inner(
     };
 
     let (group, within) = (caller.group_of(&call.address), deadline.saturating_sub(clock.moment()));
-    let reply = caller.run(group, Task::Call(call), within).await;
+    let reply = caller.run(group, Task::of(call), within).await;
     Ok((reply.map_err(|error| origin.note_error(place, error))?, Some(place)))
 }
 
@@ -237,7 +301,7 @@ impl<R: Value> Request<R> {
 
         #[cfg(feature = "simulation")]
         let traced = crate::call::trace::TracedCall::begin(&self.caller, &call);
-        let sent = send(self.caller, self.origin.clone(), call, self.once, self.within).await;
+        let sent = send(self.caller, self.origin.clone(), call, self.once, self.quota, self.within).await;
         #[cfg(feature = "simulation")]
         if let Some(traced) = traced {
             traced.end(sent.as_ref().map(|(encoded, _)| &encoded[..]));
@@ -270,79 +334,5 @@ impl<R: Value> IntoFuture for Request<R> {
     fn into_future(self) -> Self::IntoFuture {
         // After a write, every other error would promise that nothing has changed.
         Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
-    }
-}
-
-/// An event of a key.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[non_exhaustive]
-pub struct Event {
-    /// The events of a key are numbered from 1, without gaps.
-    pub id: u64,
-    /// What was published.
-    pub json: String,
-}
-
-impl Event {
-    /// Reads the JSON.
-    pub fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
-        serde_json::from_str(&self.json)
-    }
-}
-
-/// Gets each event of a key once, and in order.
-pub struct Follower {
-    caller: Arc<Caller>,
-    address: Address,
-    last_id: u64,
-    received: VecDeque<Blob>,
-    _permit: Permit,
-}
-
-impl Follower {
-    pub(crate) async fn begin(key: Key, after: Option<u64>) -> Result<Self, EntityError> {
-        let Key { caller, address, .. } = key;
-        let too_many = || {
-            caller.node.telemetry.requests_overloaded.increment();
-            EntityError::Refused("this node has as many followers as http.streams_max allows".to_owned())
-        };
-        let _permit = caller.followers.take().ok_or_else(too_many)?;
-
-        let last_id = after.unwrap_or_default();
-        let mut follower = Self { caller, address: address?, last_id, received: VecDeque::new(), _permit };
-        if after.is_none() {
-            follower.fetch(None).await?;
-        }
-        Ok(follower)
-    }
-
-    async fn fetch(&mut self, after: Option<u64>) -> Result<(), EntityError> {
-        let read = Read::Events { address: self.address.clone(), after };
-        let read = self.caller.read(self.caller.group_of(&self.address), read).await;
-        if let Err(EntityError::Behind { newest }) = read {
-            self.last_id = newest;
-        }
-
-        let Events { after, events } = read?;
-        self.last_id = after;
-        self.received = events.into();
-        Ok(())
-    }
-
-    /// The id after which the next event follows.
-    pub fn last_id(&self) -> u64 {
-        self.last_id
-    }
-
-    /// Waits for the next event. After a refusal, or if the future is dropped, it can be called again without a loss.
-    /// After [`EntityError::Behind`] it goes on behind the newest event.
-    pub async fn next(&mut self) -> Result<Event, EntityError> {
-        loop {
-            if let Some(json) = self.received.pop_front() {
-                self.last_id += 1;
-                return Ok(Event { id: self.last_id, json: String::from_utf8_lossy(&json).into_owned() });
-            }
-            self.fetch(Some(self.last_id)).await?;
-        }
     }
 }

@@ -11,6 +11,7 @@ use crate::store::jobs::Beat;
 use crate::store::rows::KEY_BYTES_MAX;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{Effect, Job, Outgoing, Starter};
+use ringwork_http::visitors::Visitor;
 use serde::Serialize;
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
@@ -51,6 +52,7 @@ pub(crate) struct Effects {
 pub struct Context {
     key: String,
     user: Option<String>,
+    pub(crate) visitor: Option<Visitor>,
     now_ms: u64,
     pub(crate) missed_beats: u64,
     pub(crate) starter: Starter,
@@ -71,13 +73,15 @@ impl Context {
     ) -> Self {
         let context =
             Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
-        Self { user: call.user.clone(), origin, caller: Some(caller.clone()), ..context }
+        let visitor = call.guest().and_then(|guest| guest.0.clone());
+        Self { user: call.user.clone(), visitor, origin, caller: Some(caller.clone()), ..context }
     }
 
     fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
         Self {
             key: key.to_owned(),
             user: None,
+            visitor: None,
             now_ms,
             missed_beats: 0,
             starter: Starter::new(id, now_ms),
@@ -102,6 +106,11 @@ impl Context {
     /// The user who has logged in for this call; `None` in an open cluster, and for timers and messages.
     pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
+    }
+
+    /// The visitor who makes this call; `None` for users, timers and messages, and on a public route without a login.
+    pub fn visitor(&self) -> Option<&Visitor> {
+        self.visitor.as_ref()
     }
 
     /// When the call began, in milliseconds since 1970.
@@ -268,6 +277,11 @@ impl Context {
     /// Names the user.
     pub fn with_user(self, user: &str) -> Self {
         Self { user: Some(user.to_owned()), ..self }
+    }
+
+    /// Names the visitor.
+    pub fn with_visitor(self, visitor: Visitor) -> Self {
+        Self { visitor: Some(visitor), ..self }
     }
 
     /// Sets what [`Self::missed_beats`] returns.

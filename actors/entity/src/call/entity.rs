@@ -158,6 +158,9 @@ pub trait Message: Value {
     const NAME: &'static str;
     /// Whether it takes `&mut self`.
     const WRITES: bool;
+    /// Whether its reply can depend on the caller.
+    #[doc(hidden)]
+    const TAKES_CONTEXT: bool = true;
 
     /// Whether the reply is an `Err`.
     #[doc(hidden)]

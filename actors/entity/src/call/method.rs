@@ -4,6 +4,7 @@ use crate::call::collection::scope::{Access, Collected, Pass};
 use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
+use crate::call::protocol::{EVENTS, Guest};
 use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
 use crate::mutant::{Mutant, planted};
@@ -13,8 +14,10 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::entries::decode;
+use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
+use std::any::TypeId;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 
@@ -24,6 +27,9 @@ const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub trait Handle: Message {
     /// Whether the method may await.
     const IS_ASYNC: bool;
+    /// Which guests may call it.
+    #[doc(hidden)]
+    const ALLOW: Allow = Allow::Nobody;
 
     /// Calls the method.
     fn handle(
@@ -35,6 +41,39 @@ pub trait Handle: Message {
     /// Whether the reply is an `Err`.
     fn is_error(reply: &Self::Reply) -> bool;
 }
+
+/// What `allow = …` says.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub enum Allow {
+    /// It is not given.
+    Nobody,
+    /// Also those without a login.
+    Anybody,
+    /// All who have logged in.
+    Visitors,
+    /// Those of them whom the guard with this name lets in. It calls [`Guarding::ask`].
+    Guard(&'static str, fn(Guarding<'_>) -> Result<Vec<bool>, EntityError>),
+}
+
+/// The guests of one turn, and their key.
+pub struct Guarding<'a>(pub(crate) Input, pub(crate) &'a [Guest]);
+
+impl Guarding<'_> {
+    /// Decodes the state once, and asks the guard about each visitor.
+    pub fn ask<E: Entity>(self, guard: fn(&E::State, &Context) -> bool) -> Result<Vec<bool>, EntityError> {
+        let Self(Input { stored, mut context, access, .. }, guests) = self;
+        let (entity, _) = read::<E>(stored.as_deref(), &access)?;
+        let is_allowed = |Guest(visitor): &Guest| {
+            context.visitor = visitor.clone();
+            visitor.is_some() && guard(&entity, &context)
+        };
+        Ok(guests.iter().map(is_allowed).collect())
+    }
+}
+
+/// Makes the message which tells a key that a visitor has come, or has gone.
+pub type TellPresence = fn(&str, String, bool) -> Outgoing;
 
 #[derive(Default)]
 pub(crate) struct Outcome {
@@ -66,6 +105,8 @@ pub struct Method {
     pub(crate) name: &'static str,
     pub(crate) writes: bool,
     pub(crate) is_async: bool,
+    pub(crate) takes_context: bool,
+    pub(crate) allow: &'static Allow,
     begin: fn(Input) -> Running,
 }
 
@@ -80,6 +121,9 @@ pub(crate) struct Kind {
     pub(crate) set: Method,
     pub(crate) elements: Method,
     pub(crate) terms: Method,
+    pub(crate) events: Method,
+    pub(crate) presence: Option<TellPresence>,
+    pub(crate) type_id: TypeId,
 }
 
 /// Operators write this before the present name of a renamed entity to reach keys that are stored under that name.
@@ -92,13 +136,22 @@ pub(crate) const ELEMENTS: &str = "\0elements";
 const TERMS: &str = "#[index]";
 
 impl Method {
+    const fn built_in(name: &'static str, writes: bool, begin: fn(Input) -> Running) -> Self {
+        Self { name, writes, is_async: false, takes_context: false, allow: &Allow::Nobody, begin }
+    }
+
+    /// It only has a guard. The leader reads the events itself.
+    pub(crate) const fn events(allow: &'static Allow) -> Self {
+        Self { allow, ..Self::built_in(EVENTS, false, |_| Box::pin(async { Ok(Outcome::default()) })) }
+    }
+
     /// Deletes a key of any entity, without reading its state.
     pub(crate) const DELETE: Self = {
         let begin = |_| -> Running {
             let effects = Effects { deletes: true, ..Effects::default() };
             Box::pin(async { Ok(Outcome { effects, ..Outcome::default() }) })
         };
-        Self { name: DELETE, writes: true, is_async: false, begin }
+        Self::built_in(DELETE, true, begin)
     };
 
     /// Replaces the state of a key by the JSON that it gets, without reading the old one.
@@ -112,7 +165,7 @@ impl Method {
                 changed::<E>(&given, &[], None, &access)
             })
         };
-        Self { name: SET, writes: true, is_async: false, begin }
+        Self::built_in(SET, true, begin)
     }
 
     /// Shows a page of a collection as JSON, without decoding the state.
@@ -126,7 +179,7 @@ impl Method {
                 })
             })
         };
-        Self { name: ELEMENTS, writes: false, is_async: false, begin }
+        Self::built_in(ELEMENTS, false, begin)
     };
 
     /// The same, with the keys of a map in their type if the state can be read.
@@ -151,13 +204,20 @@ impl Method {
                 })
             })
         };
-        Self { name: TERMS, writes: false, is_async: false, begin }
+        Self::built_in(TERMS, false, begin)
     }
 
     /// The method of a message.
     pub const fn of<M: Handle>() -> Self {
         let begin = |input| -> Running { Box::pin(run::<M>(input)) };
-        Self { name: M::NAME, writes: M::WRITES, is_async: M::IS_ASYNC, begin }
+        Self {
+            name: M::NAME,
+            writes: M::WRITES,
+            is_async: M::IS_ASYNC,
+            takes_context: M::TAKES_CONTEXT,
+            allow: &M::ALLOW,
+            begin,
+        }
     }
 
     pub(crate) fn run(self, input: Input) -> impl Future<Output = Result<Outcome, EntityError>> {

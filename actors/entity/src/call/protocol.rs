@@ -10,11 +10,15 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, codec};
+use ringwork_http::visitors::Visitor;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long a leader holds a request for events while there are none.
+/// How long a leader holds a request for events or changes while there are none.
 pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
+
+/// The method of a subscription to events. Its argument is the id after which they follow.
+pub(crate) const EVENTS: &str = "\0events";
 
 /// A recovered group skips the terms that its lost replicas may have used.
 pub(crate) const SKIPPED_TERMS: u64 = 1_000_000;
@@ -182,6 +186,106 @@ pub(crate) enum Task {
     Messages(Vec<Call>),
     /// `()`. Begins to build the indexes of this entity again.
     Reindex(String),
+    /// A call with its [`Call::visit`]. The purpose names the reply.
+    Visit(Call, Box<Visit>),
+    /// [`Changed`]. It is held while no key has changed after the position, or none with a hash in the sorted list.
+    Changes {
+        after: Option<Tick>,
+        only: Option<Vec<u32>>,
+    },
+    /// `bool`: false if the leader lacks earlier reports of the session.
+    Presence(PresenceReport),
+}
+
+impl Task {
+    pub(crate) fn of(mut call: Call) -> Self {
+        match call.visit.take() {
+            Some(visit) => Self::Visit(call, visit),
+            None => Self::Call(call),
+        }
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Call(call) | Self::Visit(call, _) => !matches!(call.identity, Identity::Read),
+            other => !matches!(other, Self::Read(_) | Self::Copy(_) | Self::Changes { .. }),
+        }
+    }
+}
+
+/// A leader's term, and a number that it counts up.
+pub(crate) type Tick = (u64, u64);
+
+/// Somebody whom a guard has to let in; `None` without a login.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Guest(
+    #[serde(serialize_with = "Visitor::write", deserialize_with = "Visitor::read")] pub(crate) Option<Visitor>,
+);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Visit {
+    pub(crate) guests: Vec<Guest>,
+    pub(crate) purpose: Purpose,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// The method's reply, for one guest.
+    Call { may_create: bool },
+    /// [`Observed`], for one subscription. It has no guest if it is a user's or the program's.
+    OwnRead,
+    /// [`Observed`], for several. The method learns of none of them.
+    SharedRead,
+    /// [`Observed`], without a content.
+    Guards,
+    /// The leader's own call of the method with `#[presence]`.
+    Presence { row: Blob, is_here: bool },
+}
+
+/// A key at one moment, as a subscription sees it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Observed {
+    /// It orders the reads of a key.
+    pub(crate) at: Tick,
+    /// For each guest.
+    pub(crate) allowed: Vec<bool>,
+    pub(crate) content: Content,
+    /// If the entity wants to learn who is present: whether the key exists.
+    pub(crate) presence: Option<bool>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Content {
+    None,
+    Reply(Blob),
+    Events { page: Events, newest: u64 },
+}
+
+impl Content {
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::None => 0,
+            Self::Reply(reply) => reply.len(),
+            Self::Events { page, .. } => page.events.iter().map(|json| json.len()).sum(),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Changed {
+    pub(crate) position: Tick,
+    /// `None` if any key may have changed.
+    pub(crate) hashes: Option<Vec<u32>>,
+}
+
+/// Which visitors have come to a node's subscriptions, or have gone. An empty report keeps its session alive.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PresenceReport {
+    pub(crate) session: CallId,
+    /// Counts the session's reports from 0.
+    pub(crate) number: u64,
+    /// Rows of [`Address::present`].
+    pub(crate) changes: Vec<(Blob, bool)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -223,6 +327,25 @@ pub(crate) struct Call {
     pub(crate) arguments: Blob,
     pub(crate) user: Option<String>,
     pub(crate) identity: Identity,
+    /// The encoding of a call is released, so [`Task::of`] sends this beside it.
+    #[serde(skip)]
+    pub(crate) visit: Option<Box<Visit>>,
+}
+
+impl Call {
+    /// One of the program itself, or of an operator.
+    pub(crate) fn new(address: Address, method: String, arguments: Blob, identity: Identity) -> Self {
+        Self { address, method, arguments, user: None, identity, visit: None }
+    }
+
+    /// The guest for whom the method runs.
+    pub(crate) fn guest(&self) -> Option<&Guest> {
+        self.visit
+            .as_ref()
+            .filter(|visit| matches!(visit.purpose, Purpose::Call { .. } | Purpose::OwnRead))?
+            .guests
+            .first()
+    }
 }
 
 /// How a repeat of a call is recognized.
@@ -244,6 +367,17 @@ pub(crate) enum Identity {
 pub(crate) struct Events {
     pub(crate) after: u64,
     pub(crate) events: Vec<Blob>,
+}
+
+impl Events {
+    /// Those after an id, with their own ones.
+    pub(crate) fn following(&self, last_id: Option<u64>) -> impl Iterator<Item = (u64, &Blob)> {
+        (self.after + 1..).zip(&self.events).filter(move |(id, _)| Some(*id) > last_id)
+    }
+
+    pub(crate) fn last_id(&self) -> u64 {
+        self.after + self.events.len() as u64
+    }
 }
 
 /// Rows that have at least the entry at `applied`.

@@ -12,6 +12,7 @@ use crate::group::scan::SharedScan;
 use crate::group::worker::{Change, Event, GroupWorker, Stored};
 use crate::store::disk::GroupId;
 use crate::store::rows;
+use futures_util::future::BoxFuture;
 pub(crate) use opening::Registry;
 use ringwork_core::ids::NodeId;
 use ringwork_platform::locks::locked;
@@ -68,6 +69,11 @@ impl Consensus {
 
     fn tell_workers(&self, event: impl Fn() -> Event) {
         self.workers().iter().for_each(|worker| worker.post_control(event()));
+    }
+
+    fn spawn(&self, group: GroupId, task: BoxFuture<'static, ()>) -> bool {
+        let number = usize::from(group).checked_rem(self.workers().len());
+        number.map(|number| self.workers()[number].post_control(Event::Spawn(task))).is_some()
     }
 
     fn post(&self, group: GroupId, reply: ReplyTo, event: impl FnOnce(ReplyTo) -> Event) {

@@ -7,9 +7,12 @@ mod calls;
 mod collections;
 mod events;
 mod expiring;
+mod feed;
+mod guests;
 mod indexes;
 mod jobs;
 mod pending;
+mod presence;
 mod queues;
 mod receipts;
 mod storing;
@@ -18,7 +21,7 @@ mod survey;
 use crate::call::context::SharedValues;
 use crate::call::inner_calls::Rows;
 use crate::call::method::Outcome;
-use crate::call::protocol::{Answer, Fault, Read, ReplyTo, Task, encoded};
+use crate::call::protocol::{Answer, Call, Fault, Read, ReplyTo, Task, encoded};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::mutant::{Mutant, planted};
@@ -96,6 +99,10 @@ pub(crate) struct Leader {
     /// See [`crate::call::caller::Caller::upgrade`]. The indexes agree with it.
     upgrade: Result<(), String>,
     followers: events::Followers,
+    feed: feed::Feed,
+    /// Counts the reads for subscriptions.
+    observations: u64,
+    sessions: presence::Sessions,
     survey: survey::Survey,
     /// The snapshots for which messages are held back, and until when.
     holds: BTreeMap<u64, Moment>,
@@ -114,6 +121,9 @@ impl Leader {
         rows: Table,
         notify: Arc<dyn Fn(Completion) + Send + Sync>,
     ) -> Result<Self, EntityError> {
+        // After damage, a replica can begin to lead twice in one term.
+        let first_tick = local.node.clock.moment().as_nanos() as u64;
+
         let mut pending = Pending::new(rows);
         let mut leader = Self {
             receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
@@ -126,6 +136,9 @@ impl Leader {
             garbage_from: Some(Bytes::from_static(&[rows::GARBAGE])),
             step_at: Moment::default(),
             upgrade: local.caller.upgrade(),
+            feed: feed::Feed::new((term, first_tick)),
+            observations: first_tick,
+            sessions: presence::Sessions::new(local.node.clock.moment()),
             survey: Default::default(),
             followers: Default::default(),
             holds: BTreeMap::new(),
@@ -178,7 +191,7 @@ impl Leader {
             self.open_indexes(&|_| false).inspect_err(|_| self.upgrade = before)?;
         }
         if !self.is_restoring() {
-            self.sweep_garbage().and(self.build_indexes(now))?;
+            self.sweep_garbage().and(self.build_indexes(now)).and(self.tell_presence(now))?;
         }
         self.step_at =
             now + if self.has_steps() || self.upgrade.is_err() { STEP_PAUSE } else { IDLE_STEP_PAUSE };
@@ -196,12 +209,25 @@ impl Leader {
 
     pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
         if self.pending.is_full() {
-            let is_call = matches!(task, Task::Call(_));
+            let is_call = matches!(task, Task::Call(_)) || matches!(task, Task::Visit(..)) && task.writes();
             return reply.send(Err(if is_call { EntityError::overloaded().into() } else { Fault::Busy }));
         }
 
         let done = match task {
             Task::Call(call) => return self.call(Invocation { call, deadline, reply, batch: None }),
+            Task::Visit(call, visit) => {
+                return self.call(Invocation {
+                    call: Call { visit: Some(visit), ..call },
+                    deadline,
+                    reply,
+                    batch: None,
+                });
+            }
+            Task::Changes { after, only } => return self.feed.ask(after, only, self.now(), reply),
+            Task::Presence(report) => {
+                self.step_at = Moment::default();
+                return reply.send(encoded(&self.sessions.take(report, self.now())));
+            }
             Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
             Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
@@ -252,6 +278,7 @@ impl Leader {
         self.full_followers = replica.needed_full_followers(input);
         self.holds.retain(|_, until| now < *until);
         self.followers.release_expired(now);
+        self.feed.release_expired(now, &mut self.pending);
         self.run_next_messages();
 
         if !replica.is_passing_on()
@@ -275,6 +302,7 @@ impl Leader {
     pub(crate) fn stored(&mut self, replica: &Replica) -> bool {
         let mut has_new_jobs = self.jobs.take_has_more();
         while let Some(batch) = self.pending.take_stored() {
+            self.feed.note(&batch.changes);
             for (row, _) in batch.changes.iter().filter(|(_, value)| value.is_some()) {
                 match row.first() {
                     Some(&(rows::AT_ONCE | rows::DUE)) => has_new_jobs |= self.jobs.note_due(row),

@@ -16,6 +16,7 @@ use crate::raft::{Replica, ReplicaInput};
 use crate::store::disk::{GroupId, Table};
 use crate::store::placement;
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
+use futures_util::future::BoxFuture;
 use ringwork_cluster::context::entity_hooks;
 use ringwork_core::cluster::membership::TargetKey;
 use ringwork_core::cluster::metadata::Metadata;
@@ -72,6 +73,8 @@ pub(crate) enum Event {
     /// It comes before any message for these replicas, because a node that lacks one says that it is gone.
     Open(Vec<Stored>),
     Change(Change),
+    /// Work for the subscriptions of this node.
+    Spawn(BoxFuture<'static, ()>),
     /// Begins a round, after the events that are in the mailbox already.
     Round,
     RoundStored,
@@ -283,6 +286,7 @@ impl GroupWorker {
                 }
             }
             Event::Change(change) => self.changes.push((change, permit)),
+            Event::Spawn(task) => drop(actix_rt::spawn(task)),
             Event::Tick => self.is_tick_due = true,
             Event::RoundStored => self.end_round(),
             Event::Round => {

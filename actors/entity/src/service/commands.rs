@@ -50,6 +50,11 @@ enum Command {
     },
     /// Deletes the state and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
+    /// Writes the client for browsers, client.js and client.d.ts. It needs no node
+    Typescript {
+        /// Where the files go.
+        directory: std::path::PathBuf,
+    },
     /// Restarts the groups that have lost their majority for good
     #[command(after_help = RECOVER_HELP)]
     Recover {
@@ -121,6 +126,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         }
         Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
+        Command::Typescript { directory } => crate::service::typescript::write(&directory, output),
         Command::Largest(node) => largest(node, output).await,
         Command::Reindex { entity, node } => {
             let path = admin::REINDEX.to_owned() + &query_string(&[("entity", entity)]);

@@ -1,14 +1,16 @@
 //! `GET /NAME/{key}/events`, as server-sent events or as a WebSocket. The next events are fetched only when the client
 //! has taken the last ones, so a slow client uses no more memory than a fast one.
 
-use crate::call::client::{Event, Follower, Key};
+use crate::call::client::Key;
+use crate::call::following::{Event, Follower};
 use crate::error::EntityError;
 use actix_http::ws::{self, CloseCode, Codec, Frame, Message};
 use actix_web::body::BodyStream;
 use actix_web::http::header::UPGRADE;
 use actix_web::web::{Bytes, BytesMut, Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryFutureExt, stream};
+use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::{AppState, Problem, event_stream};
 use std::time::Duration;
@@ -38,6 +40,7 @@ fn pushed(follower: Follower) -> impl Stream<Item = Pushed> {
         Some(match follower.next().await {
             Ok(event) => (Pushed::Event(event), Some(follower)),
             Err(EntityError::Behind { newest }) => (Pushed::Behind(newest), Some(follower)),
+            Err(EntityError::Failed(_)) => (Pushed::End("a read has failed; see the log".to_owned()), None),
             // Another node may reach the majority.
             Err(error) => (Pushed::End(error.to_string()), None),
         })
@@ -118,7 +121,9 @@ pub(crate) async fn follow(
         input::header(&request, "last-event-id")?.filter(|id| !id.is_empty()).map(str::parse).transpose();
     let resumed = resumed
         .map_err(|_| Problem::bad_request("bad-header", "Last-Event-ID is not the number of an event"))?;
-    let follower = Follower::begin(key, resumed.or(after));
+    let guest = Guest::of(&request);
+    let follower = Follower::begin(key, resumed.or(after), guest.as_ref());
+    let follower = follower.map_err(|error| Problem::from(error).of_a_read());
 
     if request.headers().contains_key(UPGRADE) {
         // Browsers let any page open a socket.
@@ -129,7 +134,7 @@ pub(crate) async fn follow(
         return Ok(HttpResponse::from(response.body(BodyStream::new(frames))).map_into_boxed_body());
     }
 
-    match follower.await.map_err(|error| Problem::from(error).of_a_read()) {
+    match follower.await {
         Ok(follower) => Ok(event_stream::respond(&request, pushed(follower).map(server_sent))),
         // A browser would not try again after such a status.
         Err(problem) if matches!(problem.status().as_u16(), 503 | 504) => Ok(event_stream::put_off(&problem)),

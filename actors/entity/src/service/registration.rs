@@ -5,13 +5,15 @@ use crate::call::entity::Entity;
 use crate::call::method::{Kind, Method};
 use crate::group::consensus::{Consensus, Registry};
 use crate::service::admin;
+use crate::service::catalog::OpenEntity;
 use crate::service::commands;
 use crate::service::routes::{self, Registered};
+use crate::service::socket;
 use actix_web::web::ServiceConfig;
 use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
 use ringwork_server::modules::{Module, Modules};
 use serde::de::DeserializeOwned;
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::rc::Rc;
 
 /// Adds entities to [`Modules`], or to a node without HTTP.
@@ -36,6 +38,9 @@ impl HostEntities for NodeBuilder {
             set,
             elements,
             terms,
+            events: Method::events(&E::EVENTS.0),
+            presence: E::PRESENCE,
+            type_id: TypeId::of::<E>(),
         };
         with_kind(self, kind)
     }
@@ -52,6 +57,7 @@ fn with_kind(builder: NodeBuilder, kind: Kind) -> NodeBuilder {
 impl HostEntities for Modules {
     fn entity<E: Registered>(self) -> Self {
         let module = Module::hosting(NodeBuilder::entity::<E>).routes(routes::configure::<E>);
+        let module = socket::add_to(module, &OpenEntity::of::<E>());
         with_operations(self.built_in(|_| module.permissions(routes::permission::<E>)))
     }
 

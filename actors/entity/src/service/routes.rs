@@ -4,8 +4,10 @@ pub(crate) mod index;
 mod query;
 
 use crate::call::client::{Entities, Key, WITHIN_MAX};
+use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Target};
-use crate::call::method::{Handle, Method};
+use crate::call::method::{Allow, Handle, Method, TellPresence};
+use crate::error::EntityError;
 use crate::service::admin;
 use crate::store::rows::KEY_BYTES_MAX;
 use actix_web::body::BoxBody;
@@ -15,12 +17,15 @@ use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
 use index::IndexRoute;
 use query::Form;
+use ringwork_core::module::entries::decode;
+use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::problem::quoted;
 use ringwork_http::front::{AppState, Problem, only_get, only_post};
 use ringwork_server::modules::{LoggedIn, Needed, Route};
 use schemars::SchemaGenerator;
+use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -29,6 +34,8 @@ use std::time::Duration;
 
 const TIMEOUT: &str = "timeout";
 const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
+
+pub(crate) type Schema = fn(&mut SchemaGenerator) -> Value;
 
 /// An entity with all that a node needs to host it.
 #[diagnostic::on_unimplemented(
@@ -44,6 +51,12 @@ pub trait Registered: Entity {
     /// The indexes that have routes.
     #[doc(hidden)]
     const INDEX_ROUTES: &'static [IndexRoute] = &[];
+    /// Which guests may follow its events, and the schema of one.
+    #[doc(hidden)]
+    const EVENTS: (Allow, Schema) = (Allow::Nobody, |_| json!({}));
+    /// For its method with `#[presence]`.
+    #[doc(hidden)]
+    const PRESENCE: Option<TellPresence> = None;
 }
 
 /// A method with a route.
@@ -69,16 +82,54 @@ pub trait Routed: Handle {
 
 /// A route without its types.
 pub struct MethodRoute {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// The same, unless the method was renamed.
-    former_name: &'static str,
-    writes: bool,
+    pub(super) former_name: &'static str,
+    pub(super) writes: bool,
     permission: &'static str,
-    summary: &'static str,
-    arguments: &'static [&'static str],
-    required: &'static [&'static str],
-    schemas: fn(&mut SchemaGenerator) -> (Vec<Value>, [Value; 2]),
+    pub(super) summary: &'static str,
+    pub(super) arguments: &'static [&'static str],
+    pub(super) required: &'static [&'static str],
+    pub(super) schemas: fn(&mut SchemaGenerator) -> (Vec<Value>, [Value; 2]),
+    /// `None` without `allow`.
+    pub(super) open: Option<OpenMethod>,
     handler: fn(actix_web::Route) -> actix_web::Route,
+}
+
+/// What a socket needs of a method.
+#[derive(Clone, Copy)]
+pub(super) struct OpenMethod {
+    pub(super) method: Method,
+    /// From the text of a whole message, because a parsed one would round numbers of 128 bits.
+    pub(super) encode_arguments: fn(&[u8]) -> Result<Vec<u8>, EntityError>,
+    pub(super) reply_as_json: fn(&[u8]) -> Result<Vec<u8>, Problem>,
+}
+
+#[derive(Deserialize)]
+struct WithArguments<M> {
+    arguments: M,
+}
+
+impl OpenMethod {
+    const fn of<M: Routed>() -> Self {
+        Self {
+            method: Method::of::<M>(),
+            encode_arguments: |message| match serde_json::from_slice::<WithArguments<M>>(message) {
+                Ok(message) => encode(&message.arguments),
+                Err(why) => Err(EntityError::Wrong(format!(
+                    "{}; send {}",
+                    quoted(&why.to_string()),
+                    example_body(M::ARGUMENTS)
+                ))),
+            },
+            reply_as_json: |reply| {
+                let unread =
+                    |why| Problem::unknown(format!("the call has run, but its reply cannot be read: {why}"));
+                let reply = decode(reply).map_err(unread)?;
+                success(M::json(&reply), M::WRITES, M::is_error(&reply))
+            },
+        }
+    }
 }
 
 impl MethodRoute {
@@ -93,6 +144,7 @@ impl MethodRoute {
             arguments: M::ARGUMENTS,
             required: M::REQUIRED,
             schemas: M::schemas,
+            open: if matches!(M::ALLOW, Allow::Nobody) { None } else { Some(OpenMethod::of::<M>()) },
             handler: |route| route.to(call::<M>),
         }
     }
@@ -110,12 +162,12 @@ impl<E: Entity> FromRequest for Entities<E> {
     }
 }
 
-fn path(entity: &str, last: &str) -> String {
+pub(super) fn path(entity: &str, last: &str) -> String {
     format!("/{entity}/{{key}}/{last}")
 }
 
 /// The routes of former names stay, for the clients that still use them.
-fn names(present: &'static str, former: &'static str) -> impl Iterator<Item = &'static str> {
+pub(super) fn names(present: &'static str, former: &'static str) -> impl Iterator<Item = &'static str> {
     std::iter::once(present).chain((former != present).then_some(former))
 }
 
@@ -208,14 +260,21 @@ fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&
     }
     let message =
         input::json(request, body, "").or_else(|_| input::json(request, body, &example_body(names)))?;
-    refuse_unknown_arguments(request, body, names)?;
+    refuse_unknown_in_body(request, body, names)?;
     Ok(message)
 }
 
-/// Between nodes an unknown argument is one of a later version. Here it is a mistake.
-fn refuse_unknown_arguments(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<(), Problem> {
+fn refuse_unknown_in_body(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<(), Problem> {
     let given: BTreeMap<String, IgnoredAny> = input::json(request, body, "")?;
-    match given.keys().find(|name| !names.contains(&name.as_str())) {
+    refuse_unknown_arguments(given.keys(), names)
+}
+
+/// Between nodes an unknown argument is one of a later version. Here it is a mistake.
+pub(super) fn refuse_unknown_arguments<'a>(
+    mut given: impl Iterator<Item = &'a String>,
+    names: &[&str],
+) -> Result<(), Problem> {
+    match given.find(|name| !names.contains(&name.as_str())) {
         Some(name) => Err(Problem::bad_request(
             "bad-body",
             format!("there is no argument {:?}; send {}", quoted(name), example_body(names)),
@@ -246,16 +305,22 @@ fn response(
     writes: bool,
     is_error: bool,
 ) -> Result<HttpResponse, Problem> {
+    let mut response =
+        HttpResponse::with_body(StatusCode::OK, BoxBody::new(success(json, writes, is_error)?));
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+    response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
+    Ok(response)
+}
+
+/// The JSON of a reply, unless that is an `Err`.
+fn success(json: serde_json::Result<Vec<u8>>, writes: bool, is_error: bool) -> Result<Vec<u8>, Problem> {
     let json = json.map_err(|error| match writes && !is_error {
         // A status of 500 would promise that nothing has changed.
         true => Problem::unknown(format!("the call has taken effect, but its reply is no JSON: {error}")),
         false => Problem::failed(format!("the reply cannot be written as JSON: {error}")),
     })?;
     if !is_error {
-        let mut response = HttpResponse::with_body(StatusCode::OK, BoxBody::new(json));
-        response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
-        response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
-        return Ok(response);
+        return Ok(json);
     }
 
     let error: Value = serde_json::from_slice(&json).unwrap_or_default();
@@ -275,7 +340,9 @@ async fn call<M: Routed>(
     let message: M =
         if M::WRITES { from_body(&request, &body, M::ARGUMENTS) } else { from_query(&request, &query) }?;
 
-    let mut call = key_in(&request, &entities)?.take(message).by(user.name()).within(within);
+    let guest = Guest::of(&request);
+    let mut call =
+        key_in(&request, &entities)?.take(message).by(user.name()).by_guest(guest.as_ref()).within(within);
     if let Some(idempotency_key) = input::idempotency_key(&request)? {
         let written = serde_json::from_slice(input::without_bom(&body)).unwrap_or_else(|_| json!({}));
         call = call.once_as_written(idempotency_key, written);

@@ -35,9 +35,11 @@ pub(crate) const QUEUE: u8 = b'l';
 pub(crate) const MESSAGE_RECEIPT: u8 = b'm';
 pub(crate) const NEWEST_EVENT: u8 = b'n';
 const NAMED_RECEIPT: u8 = b'o';
+/// A visitor of whose coming the key has been told.
+pub(crate) const PRESENT: u8 = b'p';
 pub(crate) const QUEUED: u8 = b'q';
 pub(crate) const ELEMENT: u8 = b'r';
-const STATE: u8 = b's';
+pub(crate) const STATE: u8 = b's';
 /// The inverted size of a key with collections, and the row of its state.
 pub(crate) const SIZE: u8 = b'u';
 /// A time, and the row that expires then.
@@ -48,7 +50,7 @@ pub(crate) const CALL_RECEIPT: u8 = b'z';
 pub(crate) const DERIVED: u8 = b'~';
 
 /// The kinds in backups that need [`super::placement::COLLECTIONS_FEATURE`].
-pub(crate) const LATER_KINDS: [u8; 6] = [GARBAGE, COLLECTIONS, QUEUE, QUEUED, ELEMENT, SIZE];
+pub(crate) const LATER_KINDS: [u8; 7] = [GARBAGE, COLLECTIONS, QUEUE, PRESENT, QUEUED, ELEMENT, SIZE];
 
 const TIME_BYTES: usize = 8;
 const ID_BYTES: usize = 16;
@@ -87,7 +89,7 @@ impl Address {
         let address = match row.split_first()? {
             (&(STATE | NEWEST_EVENT | COLLECTIONS), rest) => rest,
             (&MESSAGE_RECEIPT, rest) => rest.get(ID_BYTES..)?,
-            (&(EVENT | JOB | NAMED_RECEIPT | GARBAGE | QUEUE | QUEUED | ELEMENT), rest) => {
+            (&(EVENT | JOB | NAMED_RECEIPT | GARBAGE | QUEUE | PRESENT | QUEUED | ELEMENT), rest) => {
                 let (length, rest) = rest.split_first_chunk()?;
                 rest.get(..usize::from(u16::from_be_bytes(*length)))?
             }
@@ -113,6 +115,11 @@ impl Address {
         KeyHash::of(entity, key.as_bytes())
     }
 
+    /// Names the key in the feed of changes. Equal ones only cause a needless read.
+    pub(crate) fn short_hash(&self) -> u32 {
+        xxhash_rust::xxh3::xxh3_64(&self.0) as u32
+    }
+
     fn row(&self, kind: u8, rest: [&[u8]; 2]) -> Bytes {
         join(&[&[kind], &(self.0.len() as u16).to_be_bytes(), &self.0, rest[0], rest[1]])
     }
@@ -127,6 +134,10 @@ impl Address {
 
     pub(crate) fn event(&self, id: u64) -> Bytes {
         self.row(EVENT, [&id.to_be_bytes(), &[]])
+    }
+
+    pub(crate) fn present(&self, visitor: &str) -> Bytes {
+        self.row(PRESENT, [visitor.as_bytes(), &[]])
     }
 
     pub(crate) fn timer(&self, name: &str) -> Bytes {
@@ -258,6 +269,7 @@ mod tests {
             address.element(1, b"k"),
             address.garbage(1),
             address.size(9),
+            address.present("ann"),
             address.queue("a", b"b"),
             queued(&address.queue("a", b"b"), 3),
             address.message_receipt(id),

@@ -2,9 +2,11 @@
 //! while it may not know the cluster's security settings, and when an open stream loses its access.
 
 use super::connection::Exchange;
+use super::guest::{self, Guest};
 use super::{AppState, Problem};
 use crate::security::permission::Needed;
 use crate::security::{AccessRequest, Decision, Denied, Login, Security};
+use crate::visitors::quota::Place;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::{HttpMessage, HttpRequest, web};
 use ringwork_cluster::context::metadata::catch_up;
@@ -69,7 +71,7 @@ fn is_withdrawn(state: &AppState, shown: &Shown) -> bool {
 }
 
 /// The certificate by which a request logs in. An explicit login takes precedence.
-fn certificate<'a>(request: &HttpRequest, exchange: Option<&'a Exchange>) -> Option<&'a Shown> {
+pub(super) fn certificate<'a>(request: &HttpRequest, exchange: Option<&'a Exchange>) -> Option<&'a Shown> {
     exchange?.client().certificate.get().filter(|_| !request.headers().contains_key(AUTHORIZATION))
 }
 
@@ -88,9 +90,12 @@ fn access_request(state: &AppState, request: &HttpRequest, exchange: Option<&Exc
 }
 
 /// Whether [`check`] has anything to do.
-pub(super) fn is_checked(state: &AppState) -> bool {
+pub(super) fn is_checked(state: &AppState, request: &HttpRequest) -> bool {
     // In this order: the settings are in force before the metadata counts as confirmed.
-    !state.core.metadata.is_confirmed() || state.security.is_required() || state.has_operators_address
+    !state.core.metadata.is_confirmed()
+        || state.security.is_required()
+        || state.has_operators_address
+        || state.security.visitors().is_some() && request.headers().contains_key(AUTHORIZATION)
 }
 
 /// Authenticates and authorizes a request. If it has logged in, its extensions then have the [`Login`].
@@ -104,6 +109,11 @@ pub(super) async fn check(
         return Err(Problem::at_operators_address());
     }
     if is_public(request) {
+        return Ok(());
+    }
+    if let Some(visitors) = state.security.visitors()
+        && Box::pin(guest::admit(state, visitors, request, exchange)).await?
+    {
         return Ok(());
     }
 
@@ -151,7 +161,11 @@ async fn wait_confirmed(state: &AppState) {
 }
 
 /// Checks the certificate or login by what this node knows now.
-async fn log_in(state: &AppState, request: &HttpRequest, exchange: Option<&Exchange>) -> Result<(), Problem> {
+pub(super) async fn log_in(
+    state: &AppState,
+    request: &HttpRequest,
+    exchange: Option<&Exchange>,
+) -> Result<(), Problem> {
     let access = access_request(state, request, exchange);
     let login = authenticate(state, &access, certificate(request, exchange)).await?;
     request.extensions_mut().insert(login);
@@ -241,7 +255,12 @@ pub(super) fn until_denied(
 ) -> impl Future<Output = ()> + use<> {
     let denied = state.security.clone().until_denied(access_request(state, request, exchange));
     let (state, shown) = (state.clone(), certificate(request, exchange).cloned());
+    // A guest's stream keeps its place for as long as this waits.
+    let guest = Guest::of(request).zip(request.extensions().get::<Arc<Place>>().cloned());
     async move {
+        if let Some((guest, _place)) = guest {
+            return drop(guest.until_denied(state.security.clone()).await);
+        }
         let Some(shown) = shown else { return denied.await };
         let withdrawn = async {
             while !(state.security.is_required() && is_withdrawn(&state, &shown)) {

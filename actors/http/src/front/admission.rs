@@ -5,6 +5,7 @@
 use super::AppState;
 use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, http2_refused};
 use super::event_stream;
+use super::guest::Guest;
 use super::origins;
 use super::problem::{OUTCOME, Problem};
 use super::unread::Unread;
@@ -136,7 +137,7 @@ pub async fn admit(
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());
     let unreadable = unreadable.or_else(|| needs_http1(request.request()));
-    let login = match access::is_checked(&state) && unreadable.is_none() {
+    let login = match access::is_checked(&state, request.request()) && unreadable.is_none() {
         true => Box::pin(access::check(&state, request.request(), exchange.as_deref())).await,
         false => Ok(()),
     };
@@ -184,6 +185,10 @@ pub async fn admit(
         }
         None => next.call(request).await?.map_into_boxed_body(),
     };
+
+    if response.status().is_server_error() {
+        mask_for_guest(&mut response);
+    }
 
     let is_streamed = response.response().body().size() == BodySize::Stream;
     if is_streamed && response.request().version() < Version::HTTP_11 {
@@ -237,6 +242,16 @@ pub async fn admit(
         );
     }
     Ok(response)
+}
+
+#[cold]
+fn mask_for_guest(response: &mut ServiceResponse<BoxBody>) {
+    let Some(masked) = Guest::of(response.request()).and_then(|guest| guest.mask(response.status())) else {
+        return;
+    };
+    let why = response.response().error().map(ToString::to_string);
+    tracing::warn!(target: LOG_TARGET, why, "the request of a visitor has failed");
+    *response.response_mut() = masked.response();
 }
 
 /// The id as the log shows it. Formatting it with `Display` takes a tenth of a small request.

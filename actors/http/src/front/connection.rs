@@ -10,6 +10,7 @@
 
 mod client_stream;
 mod direct;
+pub(super) mod handover;
 mod head;
 mod http2;
 pub(super) mod pipeline;
@@ -90,6 +91,8 @@ pub(crate) struct Exchange {
     is_ended: Cell<bool>,
     /// The task to wake then.
     follower: Cell<Option<Waker>>,
+    /// Who goes on with the connection in another protocol.
+    successor: Cell<Option<handover::Successor>>,
 }
 
 impl Exchange {

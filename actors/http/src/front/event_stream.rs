@@ -118,13 +118,22 @@ fn wants_events(request: &HttpRequest) -> bool {
     request.headers().get(ACCEPT).is_some_and(|accept| accept == MEDIA_TYPE)
 }
 
+/// Before the routing, the request's own `match_name` would not decode the path.
+fn has_stream_route(request: &HttpRequest) -> bool {
+    request.resource_map().match_name(request.match_info().as_str()) == Some(ROUTE_NAME)
+}
+
 /// Whether this is a request for a stream: to such a route, to a module's route `…/stream`, or by an `EventSource`.
 pub fn is_asked_for(request: &HttpRequest) -> bool {
-    let is_named_so = || request.match_pattern().is_some_and(|route| route.ends_with("/stream"));
+    let is_named_so = || {
+        request
+            .resource_map()
+            .match_pattern(request.match_info().as_str())
+            .is_some_and(|route| route.ends_with("/stream"))
+    };
     let is_of_browser = || request.headers().get(CACHE_CONTROL).is_some_and(|control| control == "no-cache");
     request.method() == Method::GET
-        && (request.match_name() == Some(ROUTE_NAME)
-            || wants_events(request) && (is_of_browser() || is_named_so()))
+        && (has_stream_route(request) || wants_events(request) && (is_of_browser() || is_named_so()))
 }
 
 /// Refuses a stream by sending one that contains only a retry delay. Browsers never reconnect after a status other than
@@ -149,7 +158,7 @@ pub(super) fn take_token(request: &mut ServiceRequest) {
     if !is_read || !query.contains(TOKEN_PARAMETER) {
         return;
     }
-    if !wants_events(request.request()) && request.match_name() != Some(ROUTE_NAME) {
+    if !wants_events(request.request()) && !has_stream_route(request.request()) {
         return;
     }
     let Some((token, rest)) = split_token(query) else { return };

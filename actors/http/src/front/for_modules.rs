@@ -1,6 +1,7 @@
 //! What the routes of modules can use beside their calls: the user who has logged in, and a stream of changes.
 
 use super::event_stream::{Event, put_off_one_more, respond};
+use super::guest::Guest;
 use crate::security::Login;
 use actix_web::dev::Payload;
 use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse};
@@ -17,7 +18,8 @@ use std::future::{Ready, ready};
 pub struct LoggedIn(Option<String>);
 
 impl LoggedIn {
-    /// The name of the user or certificate; `None` in a cluster that is not secured.
+    /// The name of the user or certificate; `None` in a cluster that is not secured, for a visitor, and on a public
+    /// route without a login.
     pub fn name(&self) -> Option<&str> {
         self.0.as_deref()
     }
@@ -28,7 +30,9 @@ impl FromRequest for LoggedIn {
     type Future = Ready<Result<Self, Infallible>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(Ok(Self(request.extensions().get().map(|Login(name)| name.to_string()))))
+        let extensions = request.extensions();
+        let login = extensions.get().filter(|_| !extensions.contains::<Guest>());
+        ready(Ok(Self(login.map(|Login(name)| name.to_string()))))
     }
 }
 

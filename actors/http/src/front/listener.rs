@@ -1,6 +1,7 @@
 //! The listening sockets and the HTTP server. This module accepts connections; the given routes handle their
 //! requests.
 
+use super::connection::handover::Lent;
 use super::connection::pipeline::{self, Pipelines};
 use super::connection::{Connection, Exchange, Next};
 use super::session::{Serve, Session};
@@ -127,8 +128,8 @@ where
         .client_disconnect_timeout(CLOSE_WITHIN)
         .keep_alive(keep_alive)
         .local_addr(address)
-        .on_connect_ext(|connection: &Connection<Io>, data| {
-            data.insert(connection.exchange());
+        .on_connect_ext(|connection: &Lent<Io>, data| {
+            data.insert(connection.0.borrow().exchange());
         })
         .finish(with_groups);
     let library = Rc::new(library.new_service(()).await?);
@@ -141,7 +142,7 @@ where
                 connection.serve_directly(peer, head_timeout, |request| application.call(request)).await;
             if next.is_ok_and(|next| next == Next::Library) {
                 let protocol = connection.protocol();
-                let _ = library.call((connection, protocol, peer)).await;
+                connection.lend(|lent| library.call((lent, protocol, peer))).await;
             }
         })
     }))

@@ -2,6 +2,7 @@
 //! statuses, independently of routes.
 
 use crate::security::Denied;
+use crate::visitors::quota::Exceeded;
 use actix_web::error::JsonPayloadError;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderName, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE};
@@ -105,6 +106,44 @@ impl Problem {
             _ => 0,
         };
         problem
+    }
+
+    /// 401: the route is for visitors.
+    #[doc(hidden)]
+    pub fn token_needed() -> Self {
+        let detail =
+            format!("log in with the token of a visitor: 'Authorization: Bearer TOKEN'{NOTHING_WRITTEN}");
+        Self::new(StatusCode::UNAUTHORIZED, "token-needed", "A login is needed", detail)
+    }
+
+    /// 401: the token of a visitor does not count.
+    #[doc(hidden)]
+    pub fn wrong_token(why: &str) -> Self {
+        Self::new(
+            StatusCode::UNAUTHORIZED,
+            "wrong-token",
+            "The login is wrong",
+            format!("the token is refused: {why}"),
+        )
+    }
+
+    /// 503: the token of a visitor may be right.
+    pub(crate) fn token_unchecked() -> Self {
+        let detail =
+            "the key of this token is not known, and the identity provider's keys cannot be fetched now";
+        let problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "token-unchecked", "Refused", detail);
+        Self { retry_after_s: RETRY_AFTER_SECONDS, ..problem }
+    }
+
+    /// 403: the caller may not do this.
+    pub fn forbidden(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "not-permitted", "Forbidden", detail)
+    }
+
+    /// 403: no guard or setting opens the route.
+    #[doc(hidden)]
+    pub fn closed_to_visitors() -> Self {
+        Self::forbidden("there is no such route for visitors")
     }
 
     /// 401: the client's certificate has lost its rights.
@@ -303,6 +342,12 @@ impl Problem {
         self
     }
 
+    /// Replaces the message of a refusal.
+    #[doc(hidden)]
+    pub fn because(self, why: &str) -> Self {
+        Self { detail: format!("{why}{NOTHING_WRITTEN}"), ..self }
+    }
+
     /// Adds a machine-readable field.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.more.insert(name.to_owned(), value.into());
@@ -346,6 +391,10 @@ impl Problem {
             response.insert_header((RETRY_AFTER, u64::from(self.retry_after_s)));
         }
         match self.status {
+            // A browser would ask its visitor for a password.
+            StatusCode::UNAUTHORIZED if self.code.contains("token") => {
+                _ = response.insert_header((WWW_AUTHENTICATE, "Bearer"))
+            }
             StatusCode::UNAUTHORIZED => _ = response.insert_header((WWW_AUTHENTICATE, REALM)),
             StatusCode::UPGRADE_REQUIRED => _ = response.insert_header((UPGRADE, "TLS/1.2, HTTP/1.1")),
             _ => {}
@@ -354,6 +403,17 @@ impl Problem {
             response.insert_header((ALLOW, allow));
         }
         response.body(self.to_json().to_string())
+    }
+}
+
+impl From<Exceeded> for Problem {
+    fn from(limit: Exceeded) -> Self {
+        let (status, code, retry_after_s) = match limit {
+            Exceeded::Node => (StatusCode::SERVICE_UNAVAILABLE, "overloaded", RETRY_AFTER_SECONDS),
+            Exceeded::NewKeys => (StatusCode::TOO_MANY_REQUESTS, "too-many-keys", 0),
+            _ => (StatusCode::TOO_MANY_REQUESTS, "too-many-requests", RETRY_AFTER_SECONDS),
+        };
+        Self { retry_after_s, ..Self::new(status, code, "Refused", format!("{limit}{NOTHING_WRITTEN}")) }
     }
 }
 

@@ -108,7 +108,11 @@ fn module_of(security: &Security, request: &HttpRequest, segment: &str) -> Optio
 fn outcome_of<B>(response: &ServiceResponse<B>) -> Outcome {
     // Riak's routes answer 503 for both, and say which it is in a header.
     let is_unknown = || response.headers().get(OUTCOME).is_some_and(|outcome| outcome == "unknown");
-    match response.status() {
+    outcome_with(response.status(), is_unknown)
+}
+
+pub(super) fn outcome_with(status: StatusCode, is_unknown: impl Fn() -> bool) -> Outcome {
+    match status {
         status if status.is_client_error() => Outcome::Invalid,
         status if !status.is_server_error() => Outcome::Done,
         StatusCode::SERVICE_UNAVAILABLE if !is_unknown() => Outcome::Refused,

@@ -38,7 +38,7 @@ impl Subject {
 pub(super) struct Attempts(BTreeMap<Subject, (Moment, u32)>);
 
 /// Groups IPv6 addresses by /64, because one customer usually has a whole such network.
-pub(super) fn network(address: IpAddr) -> IpAddr {
+pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
         address => address,

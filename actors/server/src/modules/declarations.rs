@@ -56,3 +56,8 @@ impl ShownInHelp {
         Self { command, name }
     }
 }
+
+/// Tells `dev` that pages connect to this program's nodes.
+pub struct HasSockets;
+
+inventory::collect!(HasSockets);

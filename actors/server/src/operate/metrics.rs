@@ -24,6 +24,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     core.telemetry.add_metrics(&mut metrics);
     add_queues(state, &mut metrics);
     add_security(state, &mut metrics);
+    add_visitors(state, &mut metrics);
     handoff_metrics::add_metrics(&core.handoff.snapshot(), &mut metrics);
     core.repair.add_metrics(&mut metrics);
     state.module::<Arc<Replication>>().iter().for_each(|links| links.add_metrics(&mut metrics));
@@ -129,4 +130,20 @@ fn add_security(state: &AppState, metrics: &mut Metrics) {
     metrics.counter("logins_failed", help).set(state.security.logins_failed.value());
     let help = "Requests refused because the user lacks a permission.";
     metrics.counter("requests_forbidden", help).set(state.security.requests_forbidden.value());
+}
+
+fn add_visitors(state: &AppState, metrics: &mut Metrics) {
+    let visitors = state.security.visitors();
+    let (keys, failure) = visitors.map(|it| it.key_status()).unwrap_or_default();
+    metrics.gauge("visitor_keys", "Known keys of the identity provider.").set(keys);
+    metrics
+        .gauge("visitor_keys_failing", "Whether the last attempt to renew those keys has failed.")
+        .set(failure.is_some());
+
+    let sockets = visitors.map_or(0, |it| it.quotas.sockets());
+    metrics.gauge("visitor_sockets", "Open sockets and streams of visitors.").set(sockets);
+    let failed = visitors.map_or(0, |it| it.logins_failed.value());
+    metrics.counter("visitor_logins_failed", "Tokens of visitors that were not accepted.").set(failed);
+    let limited = visitors.map_or(0, |it| it.quotas.refusals());
+    metrics.counter("visitor_requests_limited", "Requests refused by a limit for visitors.").set(limited);
 }

@@ -94,6 +94,8 @@ pub struct Report {
     pub entries_unreadable: u64,
     /// What is wrong with the groups of entities, each with whether it needs action now. Null without entities.
     pub entities: Option<Vec<(bool, String)>>,
+    /// The same for visitors. Null without any.
+    pub visitors: Option<Vec<(bool, String)>>,
     /// The timers, messages and effects that are due, and wait for a place.
     pub backlogs: Vec<Backlog>,
     /// The requests that this node has received, by module.
@@ -150,6 +152,7 @@ fn report(state: &AppState) -> Report {
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
         entities: core.entity_hooks().map(|hooks| hooks.health.findings()),
+        visitors: state.security.visitors().map(|visitors| visitors.findings(state.security.is_required())),
         backlogs: core.backlogs(),
         modules: state.modules.traffic.by_module(),
         transfers: handoff.running,

@@ -180,6 +180,9 @@ impl fmt::Display for Given {
 }
 
 impl Kind {
+    /// Any text, or empty. Released programs match all variants, so it is a choice without words.
+    pub(crate) const TEXT: Self = Self::Choice(&[]);
+
     /// Returns the value in the canonical form that the settings' types deserialize, or `None` if it is invalid. This
     /// is stricter than the `config` crate, which would round fractions and read `yes` as 1.
     pub(super) fn accept(&self, given: &Given) -> Option<ValueKind> {
@@ -214,6 +217,10 @@ impl Kind {
                 right.then(|| ValueKind::from(items.into_iter().map(str::to_owned).collect::<Vec<_>>()))
             }
             Self::LogFilter => given.text().filter(|filter| is_log_filter(filter)).map(ValueKind::from),
+            Self::Choice([]) => {
+                let is_text = |text: &&str| text.len() <= PATH_BYTES_MAX && !text.contains(char::is_control);
+                given.text().map(str::trim).filter(is_text).map(ValueKind::from)
+            }
             Self::Choice(words) => given.text().filter(|word| words.contains(word)).map(ValueKind::from),
             Self::Flag => given.flag().map(ValueKind::Boolean),
             Self::Count { min, max } => in_range(given, *min, *max),
@@ -281,7 +288,7 @@ impl fmt::Display for Kind {
             }
             Self::Choice(words) => match words.split_last() {
                 Some((last, others)) => write!(f, "{} or {last}", others.join(", ")),
-                None => f.write_str("nothing"),
+                None => f.write_str("a text in one line, as a string; or nothing"),
             },
             Self::Flag => f.write_str("true or false"),
             Self::Count { min, max } => write!(f, "a whole number from {min} to {max}"),

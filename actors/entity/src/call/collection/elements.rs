@@ -5,6 +5,7 @@ use super::scope::{self, Access, Pass};
 use crate::call::entity::Value;
 use crate::call::state;
 use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
 use crate::store::rows::{KEY_BYTES_MAX, join};
 use crate::store::view::{Changes, scan_over};
 use bytes::Bytes;
@@ -164,7 +165,7 @@ impl Elements {
         }
         let mut handle = self.handle.get();
         handle.id = if handle.id == 0 { access.new_id() } else { handle.id };
-        handle.revision += 1;
+        handle.revision += u64::from(!planted(Mutant::IgnoreChangedElements));
         self.handle.set(handle);
 
         let all = &mut *access.collected.borrow_mut();

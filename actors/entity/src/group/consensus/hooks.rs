@@ -48,8 +48,8 @@ fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) 
 
 fn lack_of_features(outdated: String) -> String {
     format!(
-        "without a newer release of ringwork on {outdated}, entities refuse all queries, new collections and repeating \
-         timers, and their messages have no order"
+        "without a newer release of ringwork on {outdated}, entities refuse all queries, visitors, new collections and \
+         repeating timers, and their messages have no order"
     )
 }
 

@@ -44,10 +44,10 @@ pub(crate) struct Registry {
 
 impl EntityBuilder for Registry {
     fn features(&self) -> Vec<String> {
-        let collections =
-            (!planted(Mutant::HideCollectionsFeature)).then(|| placement::COLLECTIONS_FEATURE.to_owned());
+        let known = [placement::COLLECTIONS_FEATURE, placement::VISITORS_FEATURE].into_iter();
+        let known = known.filter(|_| !planted(Mutant::HideCollectionsFeature)).map(str::to_owned);
         let versions = placement::feature_of_versions(self.entities.iter().map(|kind| kind.version));
-        collections.into_iter().chain(versions).collect()
+        known.chain(versions).collect()
     }
 
     fn open(self: Box<Self>, start: GroupsStart) -> Result<EntityHooks, String> {
@@ -61,13 +61,15 @@ impl EntityBuilder for Registry {
         let seed = u64::from_be_bytes(node.randomness.bytes().map_err(|error| error.to_string())?);
 
         let consensus = Arc::new_cyclic(|consensus: &Weak<Consensus>| {
-            let consensus = consensus.clone();
+            let (consensus, of_tasks) = (consensus.clone(), consensus.clone());
+            let spawn =
+                Box::new(move |group, task| of_tasks.upgrade().is_some_and(|it| it.spawn(group, task)));
             let own = node.id;
             let serve_here = Box::new(move |request, reply| {
                 _ = consensus.upgrade().map(|it| it.answer(own, request, reply))
             });
             let local = NodeState {
-                caller: Arc::new(Caller::new(node.clone(), serve_here)),
+                caller: Arc::new(Caller::new(node.clone(), serve_here, spawn)),
                 entities: BTreeMap::from_iter(self.entities.iter().map(|kind| (kind.name, *kind))),
                 strangers: Default::default(),
                 unusable: Default::default(),

@@ -95,6 +95,7 @@ impl Leader {
                 self.open_indexes(&|_| !planted(Mutant::KeepIndexesInRestore))?;
                 self.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
+                self.sessions.look_again(self.now());
                 self.survey.look_again(self.now());
             }
             (RestoreStep::Write(rows), Some(false)) => {

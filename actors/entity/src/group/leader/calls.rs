@@ -8,7 +8,7 @@ use crate::call::collection::scope::Access;
 use crate::call::context::Context;
 use crate::call::inner_calls::{Origin, Rows};
 use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, SET};
-use crate::call::protocol::{Answer, Call, Fault, Identity, ReplyTo};
+use crate::call::protocol::{Answer, Call, EVENTS, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
@@ -88,6 +88,7 @@ impl Leader {
         let method = match call.method.as_str() {
             DELETE => Some(&Method::DELETE),
             ELEMENTS => Some(kind.map_or(&Method::ELEMENTS, |kind| &kind.elements)),
+            EVENTS => kind.map(|kind| &kind.events),
             SET => kind.map(|kind| &kind.set),
             name => kind.and_then(|kind| kind.methods.iter().find(|method| method.name == name)),
         };
@@ -101,7 +102,15 @@ impl Leader {
         })
     }
 
-    pub(super) fn call(&mut self, invocation: Invocation) {
+    pub(super) fn call(&mut self, mut invocation: Invocation) {
+        if planted(Mutant::GuardBeforeQueue)
+            && !self.locks.is_empty()
+            && let Ok(method) = self.method(&invocation.call)
+            && let Ok(None) = self.receive_guests(&invocation.call, method)
+        {
+            invocation.call.visit = None;
+        }
+
         let Invocation { call, deadline, .. } = &invocation;
         let method = match self.method(call) {
             Ok(method) => method,
@@ -142,23 +151,38 @@ impl Leader {
             let fault = if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() };
             return self.answer(invocation, Err(fault));
         }
+
+        // No other call of the key comes between the guard and the method.
+        let begun = self.now();
+        if call.visit.is_some()
+            && let Some(answer) = self.receive_guests(call, method).transpose()
+        {
+            self.pause_if_slow(&call.address, begun);
+            self.count_failure(&call.address, answer.as_ref().err());
+            return self.answer(invocation, answer);
+        }
         if method.is_async {
             return self.lock(invocation, method);
         }
 
-        let begun = self.now();
-        let outcome = self.run(call, method, None).and_then(|running| {
-            let _mark = Mark::set(method_call(&call.address, method, digest), Patience::TakenOver);
-            Ok(running.now_or_never().ok_or(Fault::NoAnswer)??)
-        });
-        let took = self.now().saturating_sub(begun);
-        if took >= SLOW_METHOD {
-            self.pause(&call.address, (took / 4).min(PAUSE_MAX));
-        }
+        let outcome = self.run_plain(call, method, digest);
+        self.pause_if_slow(&call.address, begun);
         self.finish(invocation, outcome, None);
     }
 
-    fn pause(&mut self, address: &Address, time: Duration) {
+    pub(super) fn run_plain(&self, call: &Call, method: Method, digest: u64) -> Result<Outcome, Fault> {
+        let running = self.run(call, method, None)?;
+        let _mark = Mark::set(method_call(&call.address, method, digest), Patience::TakenOver);
+        Ok(running.now_or_never().ok_or(Fault::NoAnswer)??)
+    }
+
+    fn pause_if_slow(&mut self, address: &Address, begun: Moment) {
+        let took = self.now().saturating_sub(begun);
+        if took < SLOW_METHOD {
+            return;
+        }
+
+        let time = (took / 4).min(PAUSE_MAX);
         let Entry::Vacant(free) = self.locks.by_key.entry(address.clone()) else { return };
         let (notify, address) = (self.notify.clone(), address.clone());
         let task = Background::spawn(async move {
@@ -203,7 +227,7 @@ impl Leader {
         Ok(method.run(input).map(move |outcome| Ok(Outcome { next_beat, ..outcome? })))
     }
 
-    fn input(&self, call: &Call, origin: Option<Arc<Origin>>) -> Result<Input, EntityError> {
+    pub(super) fn input(&self, call: &Call, origin: Option<Arc<Origin>>) -> Result<Input, EntityError> {
         let stored = self.pending.get(&call.address.state())?;
         let context = Context::new(call, origin, &self.local.caller, self.shared.clone());
         let access = Access::new(self.pending.elements.clone(), call.address.clone(), context.starter.id());
@@ -213,8 +237,7 @@ impl Leader {
     /// Runs a plain read for the leader itself. It has the author's code, so the quarantine covers it.
     pub(super) fn run_now(&self, address: &Address, method: Method) -> Result<Outcome, EntityError> {
         debug_assert!(!method.writes && !method.is_async, "it takes no lock");
-        let (name, arguments, user) = Default::default();
-        let call = Call { address: address.clone(), method: name, arguments, user, identity: Identity::Read };
+        let call = Call::new(address.clone(), String::new(), Blob::default(), Identity::Read);
         let input = self.input(&call, None)?;
 
         // With a repaired state it is another call, which needs no release.
@@ -341,11 +364,15 @@ impl Leader {
             }
             _ => {}
         }
-        if let Err(Fault::Error(EntityError::Failed(why))) = &answer {
+        self.count_failure(address, answer.as_ref().err());
+        self.answer(invocation, answer);
+    }
+
+    fn count_failure(&self, address: &Address, fault: Option<&Fault>) {
+        if let Some(Fault::Error(EntityError::Failed(why))) = fault {
             self.local.counters.failures.fetch_add(1, Relaxed);
             tracing::warn!(entity = address.entity(), key = address.key(), why, "a call has failed");
         }
-        self.answer(invocation, answer);
     }
 
     fn answer(&mut self, mut invocation: Invocation, answer: Answer) {

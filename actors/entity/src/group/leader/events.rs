@@ -8,6 +8,9 @@ use crate::error::EntityError;
 use crate::store::disk::parse;
 use crate::store::rows::{self, Address};
 use crate::store::view::Changes;
+use bytes::Bytes;
+use ringwork_core::module::store::StoreError;
+use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::stored;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;
@@ -21,6 +24,26 @@ const PAGE_BYTES: usize = 64 * 1024;
 /// The ids of the events that are kept.
 pub(super) fn kept(newest: u64) -> RangeInclusive<u64> {
     newest.saturating_sub(EVENTS_KEPT) + 1..=newest
+}
+
+type GetRow<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Bytes>, StoreError>;
+
+/// The events after an id, and the id of the newest one.
+pub(super) fn page(
+    get: GetRow<'_>,
+    address: &Address,
+    after: Option<u64>,
+) -> Result<(Events, u64), EntityError> {
+    let newest = get(&address.newest_event())?.as_deref().map_or(Ok(0), parse)?;
+    let (mut page, mut bytes) = (Events { after: after.unwrap_or(newest), events: Vec::new() }, 0);
+
+    while page.last_id() != newest && bytes <= PAGE_BYTES {
+        let row = address.event(page.last_id().saturating_add(1));
+        let json = get(&row)?.ok_or(EntityError::Behind { newest })?;
+        bytes += row.len() + json.len();
+        page.events.push(Blob(json));
+    }
+    Ok((page, newest))
 }
 
 struct Waiting {
@@ -83,23 +106,10 @@ impl Leader {
         Ok(())
     }
 
-    fn events(&self, address: &Address, after: Option<u64>) -> Result<Events, EntityError> {
-        let stored = &self.pending.stored;
-        let newest = stored.read(&address.newest_event())?.unwrap_or(0);
-        let Some(after) = after.filter(|after| *after != newest) else {
-            return Ok(Events { after: newest, events: Vec::new() });
-        };
-
-        let first = address.event(after.saturating_add(1));
-        let page = stored.page(&rows::between(first.clone(), address.event(newest + 1)), PAGE_BYTES)?;
-        if page.rows.first().is_none_or(|(row, _)| row.0 != first) {
-            return Err(EntityError::Behind { newest });
-        }
-        Ok(Events { after, events: page.rows.into_iter().map(|(_, json)| json).collect() })
-    }
-
+    /// For nodes of earlier releases, and all others until those are upgraded.
     pub(super) fn follow(&mut self, address: Address, after: Option<u64>, reply: ReplyTo) {
-        match (self.events(&address, after), after) {
+        let found = page(&|row| self.pending.stored.get(row), &address, after).map(|(page, _)| page);
+        match (found, after) {
             (Ok(found), Some(after)) if found.events.is_empty() => {
                 let until = self.now() + EVENTS_WAIT;
                 self.followers.by_key.entry(address).or_default().push(Waiting { after, until, reply });

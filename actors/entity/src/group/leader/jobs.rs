@@ -159,7 +159,7 @@ impl Jobs {
 pub(crate) async fn deliver(caller: &Arc<Caller>, action: Action, identity: Identity) -> Result<(), String> {
     let address = Address::new(&action.service, &action.key).map_err(|error| error.to_string())?;
     let group = caller.group_of(&address);
-    let call = Call { address, method: action.name, arguments: action.body, user: None, identity };
+    let call = Call::new(address, action.name, action.body, identity);
     caller.run(group, Task::Call(call), ATTEMPT_WITHIN).await.map(drop).map_err(|error| error.to_string())
 }
 
@@ -420,8 +420,7 @@ impl Leader {
         if job.is_timer() {
             self.jobs.running.insert(id, running);
             let Action { name: method, body: arguments, .. } = delivery.action;
-            let call =
-                Call { address, method, arguments, user: None, identity: Identity::Timer(Box::new(job)) };
+            let call = Call::new(address, method, arguments, Identity::Timer(Box::new(job)));
             self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default(), batch: None });
             return Ok(());
         }

@@ -48,7 +48,7 @@ fn has_held_long(queue: &mut Queue, head: &Job, now_ms: u64) -> bool {
 fn call_of(job: &Job) -> Result<Call, EntityError> {
     let Action { service, key, name, body, .. } = job.action().ok_or(EntityError::Unknown)?;
     let (address, identity) = (Address::new(service, key)?, Identity::Message(job.id()));
-    Ok(Call { address, method: name.clone(), arguments: body.clone(), user: None, identity })
+    Ok(Call::new(address, name.clone(), body.clone(), identity))
 }
 
 /// The error says why it is not known what the receiver makes of the first message.

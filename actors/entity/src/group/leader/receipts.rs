@@ -11,6 +11,7 @@ use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::knobs;
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::store::{KeyRange, StoreError};
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::time::Moment;
@@ -59,6 +60,12 @@ impl Receipts {
 }
 
 impl Leader {
+    /// For a call of the leader itself. It runs also if the clock of an earlier leader was ahead.
+    pub(super) fn fresh_call_id(&self) -> CallId {
+        let horizon = rows::id_of(&self.receipts.horizons[&CALL_RECEIPT]).unwrap_or_default();
+        CallId::of(self.local.node.stamp_above(horizon.time()))
+    }
+
     /// The reply, if the call has run already.
     pub(super) fn receipt(&self, call: &Call) -> Result<Option<Blob>, Fault> {
         let address = &call.address;

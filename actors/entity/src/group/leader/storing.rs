@@ -36,6 +36,7 @@ impl Leader {
         let mut changes = Changes::new();
         self.add_receipt(call, &reply, &mut changes)?;
         self.add_events(address, &effects, &mut changes)?;
+        self.keep_presence(call, effects.deletes, &mut changes)?;
 
         debug_assert!(!effects.deletes || state.is_none() && terms.0.is_empty(), "a deleted key has nothing");
         if effects.deletes || state.is_some() {

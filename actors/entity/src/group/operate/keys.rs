@@ -133,7 +133,7 @@ pub(crate) async fn elements(
     wanted: &WantedElements,
 ) -> Result<ElementPage, EntityError> {
     let (group, arguments) = (caller.group_of(&address), codec::encode(wanted)?.into());
-    let call = Call { address, method: ELEMENTS.to_owned(), arguments, user: None, identity: Identity::Read };
+    let call = Call::new(address, ELEMENTS.to_owned(), arguments, Identity::Read);
     let json = caller.run(group, Task::Call(call), WITHIN).await?;
     serde_json::from_slice(&json).map_err(|error| EntityError::Failed(error.to_string()))
 }
@@ -162,6 +162,6 @@ pub(crate) async fn repair(
     arguments: Blob,
 ) -> Result<(), EntityError> {
     let (group, identity) = (caller.group_of(&address), Identity::Call(caller.new_id()));
-    let call = Call { address, method: method.to_owned(), arguments, user: None, identity };
+    let call = Call::new(address, method.to_owned(), arguments, identity);
     caller.run(group, Task::Call(call), WITHIN).await.map(drop)
 }

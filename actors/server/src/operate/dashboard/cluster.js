@@ -12,6 +12,7 @@
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   disk_state: {state: string, kept_for_inspection: number, kept_bytes: number}, entities: [boolean, string][] | null,
+ *   visitors?: [boolean, string][] | null,
  *   backlogs: Backlog[], transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
  *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
@@ -197,6 +198,8 @@ function backlogsOf({ reports }) {
 function showMethods(overview) {
   const lines = [
     ...overview.blocking.map((call) => make("p", "bad", `${call}.`)),
+    ...Object.entries(overview.reports).flatMap(([name, { visitors }]) =>
+      (visitors ?? []).map(([isProblem, found]) => make("p", isProblem ? "bad" : "warn", `Visitors: at ${name}, ${found}.`))),
     ...overview.quarantined.map((call) => make("p", "bad", `In quarantine: ${call}.`)),
     ...backlogsOf(overview).map((backlog) => make("p", "warn", backlog)),
   ];
@@ -248,6 +251,7 @@ function healthOf(overview) {
   if (bad) return ["bad", `${counted(disks(bad), "disk")} ${bad}`];
   if (blocking.length) return ["bad", "a method hangs"];
   if (quarantined.length) return ["bad", `${counted(quarantined.length, "call")} in quarantine`];
+  if (Object.values(reports).some((report) => report.visitors?.some(([isProblem]) => isProblem))) return ["bad", "visitors are refused"];
   const linked = Object.values(replication?.links ?? {}).flatMap((link) => Object.values(link.modules));
   if (linked.some(isBroken)) return ["bad", "a link fails"];
   if (linked.some(({ state }) => state === "paused")) return [findings.some(([isProblem]) => isProblem) ? "bad" : "warn", "a link is paused"];

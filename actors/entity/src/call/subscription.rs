@@ -1,0 +1,168 @@
+//! Gets the events of a key once and in order, or the replies of a method as they change.
+
+use crate::call::caller::Caller;
+use crate::call::feed;
+use crate::call::presence::Presence;
+use crate::call::protocol::{Call, Content, Guest, Observed, Purpose, Tick};
+use crate::call::topic::{Shared, Subscriber, Topic};
+use crate::error::EntityError;
+use crate::store::disk::GroupId;
+use futures_util::future::OptionFuture;
+use ringwork_core::wire::codec;
+use ringwork_http::visitors::quota::Quota;
+use ringwork_platform::locks::locked;
+use std::sync::Arc;
+
+/// What a subscription has got so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Progress {
+    /// Of events; `None` before the first read, if they begin then.
+    pub(crate) last_id: Option<u64>,
+    /// Of the last reply: when it was read, and its hash.
+    reply: Option<(Tick, u128)>,
+    pub(crate) has_begun: bool,
+}
+
+pub(crate) struct Subscription {
+    caller: Arc<Caller>,
+    group: GroupId,
+    topic: Arc<Topic>,
+    number: u64,
+    pub(crate) subscriber: Arc<Subscriber>,
+    pub(crate) progress: Progress,
+    presence: Option<Presence>,
+    /// Its own read has failed or was dropped, or has left events.
+    must_read: bool,
+}
+
+impl Subscription {
+    /// `is_shared` says that the reply does not depend on the caller.
+    pub(crate) fn new(
+        caller: Arc<Caller>,
+        mut call: Call,
+        is_shared: bool,
+        quota: Option<Arc<Quota>>,
+    ) -> Result<Self, EntityError> {
+        let (group, subscriber) =
+            (caller.group_of(&call.address), Arc::new(Subscriber { quota, ..Subscriber::default() }));
+        locked(&subscriber.inbox).guest = call.visit.take().and_then(|mut visit| visit.guests.pop());
+        let name = (call.address.short_hash(), bytes::Bytes::from(codec::encode(&call)?));
+
+        let own = caller.topics(group);
+        let (topic, number) = {
+            let table = &mut *locked(&own.table);
+            let topic = table.topics.entry(name.clone()).or_insert_with(|| {
+                table.topics_added += 1;
+                own.topic_added.notify_one();
+                Arc::new(Topic { name, call, is_shared, state: Default::default() })
+            });
+            table.subscribers_added += 1;
+            locked(&topic.state).subscribers.insert(table.subscribers_added, subscriber.clone());
+            (topic.clone(), table.subscribers_added)
+        };
+
+        let (progress, presence, must_read) = Default::default();
+        Ok(Self { caller, group, topic, number, subscriber, progress, presence, must_read })
+    }
+
+    /// The first read, and then each one with anything new. A page can begin with events that were returned before.
+    /// After an error, or if the future is dropped, it can be called again without a loss.
+    pub(crate) async fn next(&mut self) -> Result<Arc<Shared>, EntityError> {
+        loop {
+            let given = {
+                let mut inbox = locked(&self.subscriber.inbox);
+                self.must_read |= !inbox.takes_shared;
+                inbox.reads.pop_front()
+            };
+            let read = match given {
+                _ if self.must_read => Shared::of(Box::pin(self.read()).await?),
+                Some(read) => read,
+                None => {
+                    self.subscriber.wake.notified().await;
+                    continue;
+                }
+            };
+
+            if self.advance(&read.observed) | !std::mem::replace(&mut self.progress.has_begun, true) {
+                return Ok(read);
+            }
+        }
+    }
+
+    /// For a client that cannot take more now. Nothing is kept or read for it until it asks again.
+    pub(crate) fn go_back(&mut self, progress: Progress) {
+        self.progress = progress;
+        self.subscriber.read_alone();
+    }
+
+    /// Returns whether the read has anything new.
+    fn advance(&mut self, observed: &Observed) -> bool {
+        let Progress { last_id, reply, .. } = &mut self.progress;
+        match &observed.content {
+            Content::Events { page, .. } if last_id.is_some_and(|id| id < page.after) => {
+                self.must_read = true
+            }
+            Content::Events { page, .. } if *last_id < Some(page.last_id()) => {
+                *last_id = Some(page.last_id());
+                return true;
+            }
+            Content::Reply(bytes) if reply.is_none_or(|(at, _)| at < observed.at) => {
+                let hash = xxhash_rust::xxh3::xxh3_128(bytes);
+                return reply.replace((observed.at, hash)).is_none_or(|(_, before)| before != hash);
+            }
+            _ => {}
+        }
+        false
+    }
+
+    async fn read(&mut self) -> Result<Observed, EntityError> {
+        let quota = self.subscriber.quota.as_deref();
+        let reading = OptionFuture::from(quota.map(Quota::read)).await;
+
+        // A change from now on is not lost: it brings a shared read, or ends `takes_shared` again.
+        let guest = {
+            let mut inbox = locked(&self.subscriber.inbox);
+            (inbox.takes_shared, inbox.last_id) = (true, None);
+            inbox.reads.clear();
+            inbox.guest.clone()
+        };
+        let task = self.topic.task(self.progress.last_id, Vec::from_iter(guest.clone()), Purpose::OwnRead);
+        let observed: Observed =
+            self.caller.ask(self.group, task).await.inspect_err(|error| match error {
+                EntityError::Behind { newest } => self.progress.last_id = Some(*newest),
+                EntityError::Denied => self.presence = None,
+                _ => {}
+            })?;
+        reading.into_iter().for_each(|reading| reading.end(observed.content.bytes()));
+        feed::start(&self.caller, self.group)?;
+
+        if let (None, Some(exists), Some(Guest(Some(visitor)))) = (&self.presence, observed.presence, guest) {
+            if !exists && quota.is_some_and(|quota| quota.new_key().is_err()) {
+                return Err(EntityError::NewKey);
+            }
+            self.presence = Some(Presence::begin(
+                &self.caller,
+                self.group,
+                self.topic.call.address.present(visitor.id()),
+            ));
+        }
+
+        self.must_read = false;
+        if let Content::Events { page, newest } = &observed.content {
+            self.must_read = page.last_id() < *newest;
+            locked(&self.subscriber.inbox).last_id = Some(*newest);
+        }
+        Ok(observed)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut table = locked(&self.caller.topics(self.group).table);
+        let mut state = locked(&self.topic.state);
+        state.subscribers.remove(&self.number);
+        if state.subscribers.is_empty() {
+            table.topics.remove(&self.topic.name);
+        }
+    }
+}

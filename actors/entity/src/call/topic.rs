@@ -1,0 +1,138 @@
+//! The subscriptions of one node. Those to the same events, or to the same call of a method, have one topic.
+
+use crate::call::protocol::{Call, Content, Guest, Observed, Purpose, Task, Visit};
+use bytes::Bytes;
+use ringwork_core::wire::codec;
+use ringwork_http::visitors::quota::Quota;
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, OnceLock};
+use tokio::sync::Notify;
+
+/// A subscriber that lets more pages wait reads by itself.
+const PAGES_MAX: usize = 16;
+
+/// The topics whose keys are in one group.
+#[derive(Default)]
+pub(crate) struct GroupTopics {
+    pub(crate) table: Mutex<Table>,
+    pub(crate) topic_added: Notify,
+    pub(crate) present: Mutex<Present>,
+    pub(crate) presence_changed: Notify,
+}
+
+/// The short hash of a key, and the rest of what makes a topic.
+pub(crate) type TopicName = (u32, Bytes);
+
+#[derive(Default)]
+pub(crate) struct Table {
+    pub(crate) topics: BTreeMap<TopicName, Arc<Topic>>,
+    /// Both only grow.
+    pub(crate) topics_added: u64,
+    pub(crate) subscribers_added: u64,
+    pub(crate) has_feed: bool,
+}
+
+/// The visitors who subscribe to keys that want to know it, by their rows.
+#[derive(Default)]
+pub(crate) struct Present {
+    pub(crate) subscriptions: BTreeMap<Bytes, usize>,
+    pub(crate) unreported: BTreeSet<Bytes>,
+    pub(crate) has_reporter: bool,
+}
+
+pub(crate) struct Topic {
+    pub(crate) name: TopicName,
+    pub(crate) call: Call,
+    /// Whether all subscribers get the same content.
+    pub(crate) is_shared: bool,
+    pub(crate) state: Mutex<TopicState>,
+}
+
+#[derive(Default)]
+pub(crate) struct TopicState {
+    pub(crate) subscribers: BTreeMap<u64, Arc<Subscriber>>,
+    /// How often the key has changed.
+    pub(crate) changes: u64,
+    /// The earliest time of a change that some guards have not seen.
+    pub(crate) unchecked_since: Option<Moment>,
+    pub(crate) is_reading: bool,
+    pub(crate) is_checking: bool,
+}
+
+impl Topic {
+    /// A read of the topic. `after` is only given for events.
+    pub(crate) fn task(&self, after: Option<u64>, guests: Vec<Guest>, purpose: Purpose) -> Task {
+        let mut call = self.call.clone();
+        if let Some(Ok(after)) = after.map(|after| codec::encode(&after)) {
+            call.arguments = after.into();
+        }
+        Task::Visit(call, Box::new(Visit { guests, purpose }))
+    }
+
+    pub(crate) fn subscribers(&self) -> Vec<Arc<Subscriber>> {
+        locked(&self.state).subscribers.values().cloned().collect()
+    }
+}
+
+/// The result of a read, with the text into which the first socket has turned it.
+pub(crate) struct Shared {
+    pub(crate) observed: Observed,
+    pub(crate) text: OnceLock<Vec<u8>>,
+}
+
+impl Shared {
+    pub(crate) fn of(observed: Observed) -> Arc<Self> {
+        Arc::new(Self { observed, text: OnceLock::new() })
+    }
+}
+
+/// What a topic knows of a subscription.
+#[derive(Default)]
+pub(crate) struct Subscriber {
+    pub(crate) inbox: Mutex<Inbox>,
+    pub(crate) wake: Notify,
+    pub(crate) quota: Option<Arc<Quota>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    /// `None` for users and the program itself.
+    pub(crate) guest: Option<Guest>,
+    /// If not, it has to read by itself, with its own guard. That also finds out about any error.
+    pub(crate) takes_shared: bool,
+    pub(crate) reads: VecDeque<Arc<Shared>>,
+    /// The last event that it has or was given, once it has caught up.
+    pub(crate) last_id: Option<u64>,
+}
+
+impl Subscriber {
+    pub(crate) fn read_alone(&self) {
+        let mut inbox = locked(&self.inbox);
+        *inbox = Inbox { guest: inbox.guest.take(), ..Inbox::default() };
+        self.wake.notify_one();
+    }
+
+    /// A new token may have other claims.
+    pub(crate) fn renew(&self, guest: Guest) {
+        locked(&self.inbox).guest = Some(guest);
+        self.read_alone();
+    }
+
+    pub(crate) fn give(&self, read: &Arc<Shared>) {
+        let mut inbox = locked(&self.inbox);
+        if !inbox.takes_shared || inbox.reads.len() >= PAGES_MAX {
+            drop(inbox);
+            return self.read_alone();
+        }
+
+        match &read.observed.content {
+            Content::Events { page, .. } if inbox.last_id >= Some(page.last_id()) => return,
+            Content::Events { page, .. } => inbox.last_id = inbox.last_id.and(Some(page.last_id())),
+            _ => inbox.reads.clear(),
+        }
+        inbox.reads.push_back(read.clone());
+        self.wake.notify_one();
+    }
+}

@@ -1,0 +1,99 @@
+//! Runs guards, and reads for subscriptions.
+
+use super::{Leader, events};
+use crate::call::following::unwatchable;
+use crate::call::method::{Allow, Guarding, Method};
+use crate::call::protocol::{Call, Content, EVENTS, Fault, Guest, Observed, Purpose, Visit, encoded};
+use crate::error::{EntityError, panic_text};
+use ringwork_core::internal::quarantine::MethodCall;
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
+use ringwork_http::front::problem::quoted;
+use ringwork_platform::marks::{Mark, Patience};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// It is sent whole after each change, and a socket can have many.
+const WATCHED_BYTES_MAX: usize = 256 * 1024;
+
+impl Leader {
+    /// Returns the answer, unless this is a call that may run now.
+    pub(super) fn receive_guests(&mut self, call: &Call, method: Method) -> Result<Option<Blob>, Fault> {
+        let Some(Visit { guests, purpose }) = call.visit.as_deref() else { return Ok(None) };
+        let allowed = self.guard(call, method, guests)?;
+        if call.guest().is_some() && allowed != [true] {
+            return Err(EntityError::Denied.into());
+        }
+
+        let exists = || self.pending.get(&call.address.state()).map(|state| state.is_some());
+        let content = match purpose {
+            Purpose::Call { may_create: false } if method.writes && !exists()? => {
+                return Err(EntityError::NewKey.into());
+            }
+            Purpose::Call { .. } => return Ok(None),
+            // The key may have been told, or deleted, while this call waited.
+            Purpose::Presence { row, is_here } => {
+                return Ok((!self.is_news(&call.address, row, *is_here)?).then(Blob::default));
+            }
+            Purpose::Guards => Content::None,
+            // The caller's version of the method may differ from this one.
+            Purpose::SharedRead if method.takes_context => return Err(EntityError::Denied.into()),
+            Purpose::OwnRead | Purpose::SharedRead => self.content(call, method)?,
+        };
+
+        let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
+        let presence = has_presence.then(exists).transpose()?;
+        self.observations += 1;
+        encoded(&Observed { at: (self.term, self.observations), allowed, content, presence }).map(Some)
+    }
+
+    fn content(&self, call: &Call, method: Method) -> Result<Content, Fault> {
+        if method.name == EVENTS {
+            let after = (!call.arguments.is_empty()).then(|| codec::decode(&call.arguments)).transpose()?;
+            let (page, newest) = events::page(&|row| self.pending.get(row), &call.address, after)?;
+            return Ok(Content::Events { page, newest });
+        }
+        if method.is_async || method.writes {
+            return Err(unwatchable().into());
+        }
+
+        let reply = self.run_plain(call, method, MethodCall::digest(&call.arguments))?.reply;
+        EntityError::limit("bytes in a watched reply", reply.len(), WATCHED_BYTES_MAX)?;
+        Ok(Content::Reply(reply))
+    }
+
+    /// Whether each guest is let in.
+    fn guard(&self, call: &Call, method: Method, guests: &[Guest]) -> Result<Vec<bool>, Fault> {
+        let (entity, key) = call.address.parts();
+        let (name, guard) = match *method.allow {
+            _ if guests.is_empty() => return Ok(Vec::new()),
+            Allow::Anybody => return Ok(vec![true; guests.len()]),
+            Allow::Visitors => return Ok(guests.iter().map(|guest| guest.0.is_some()).collect()),
+            Allow::Guard(name, guard) => (name, guard),
+            Allow::Nobody => {
+                let (node, method) = (&self.local.node.name, method.name.trim_start_matches('\0'));
+                let why = format!(
+                    "at node {node}, {method} of {entity} has no `allow`; does it run another version?"
+                );
+                return Err(EntityError::Refused(why).into());
+            }
+        };
+
+        // The quarantine bars the guard for all visitors of the key, or each of them could end a node.
+        let marked = MethodCall::new(entity, key.as_bytes(), name, 0);
+        self.local.node.admit(marked).map_err(|barred| {
+            if barred.is_brief { Fault::Busy } else { EntityError::Refused(barred.why).into() }
+        })?;
+        let input = self.input(call, None)?;
+        let access = input.access.clone();
+
+        let _mark = Mark::set(marked, Patience::TakenOver);
+        let asked =
+            catch_unwind(AssertUnwindSafe(|| guard(Guarding(input, guests)))).unwrap_or_else(|panic| {
+                Err(EntityError::Failed(format!(
+                    "the guard {name} has panicked: {}",
+                    quoted(panic_text(&*panic))
+                )))
+            });
+        Ok(access.take_failure().map_or(asked, Err)?)
+    }
+}

@@ -1,0 +1,199 @@
+//! Tells keys which visitors have come and gone. Who is present is only in memory, as the nodes report it. What a key
+//! has been told is in rows. Each difference becomes a call, so a new leader or a restored cluster corrects it.
+
+use super::Leader;
+use super::calls::Invocation;
+use crate::call::method::TellPresence;
+use crate::call::protocol::{Call, Identity, PresenceReport, Purpose, ReplyTo, Visit};
+use crate::error::EntityError;
+use crate::store::rows::{Address, PRESENT, between, join};
+use crate::store::view::Changes;
+use bytes::Bytes;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::store::KeyRange;
+use ringwork_core::wire::blob::Blob;
+use ringwork_platform::time::Moment;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// After so long without a report, the visitors of a node have gone. A new leader waits as long for the first ones.
+const SESSION_LASTS: Duration = Duration::from_secs(10);
+/// A page that reloads, or moves to another node, is back within this time.
+const GONE_AFTER: Duration = Duration::from_secs(2);
+const STEP_ROWS_MAX: usize = 512;
+const STEP_WITHIN: Duration = Duration::from_millis(10);
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The value of a row after the deletion of its key, which is told again when it exists again.
+const FORGOTTEN: &[u8] = &[1];
+
+#[derive(Default)]
+struct Session {
+    reports: u64,
+    ends_at: Moment,
+    rows: BTreeSet<Bytes>,
+}
+
+#[derive(Default)]
+pub(super) struct Sessions {
+    by_id: BTreeMap<CallId, Session>,
+    /// When each row is compared with the sessions, in two orders.
+    due: BTreeSet<(Moment, Bytes)>,
+    due_at: BTreeMap<Bytes, Moment>,
+    /// From then on all nodes have reported.
+    complete_at: Moment,
+    /// The next stored row that has yet to be compared.
+    cursor: Option<Bytes>,
+}
+
+impl Sessions {
+    pub(super) fn new(now: Moment) -> Self {
+        let mut sessions = Self::default();
+        sessions.look_again(now);
+        sessions
+    }
+
+    pub(super) fn look_again(&mut self, now: Moment) {
+        (self.complete_at, self.cursor) = (now + SESSION_LASTS, Some(join(&[&[PRESENT]])));
+    }
+
+    fn forget(&mut self, row: &Bytes) {
+        if let Some(at) = self.due_at.remove(row) {
+            self.due.remove(&(at, row.clone()));
+        }
+    }
+
+    fn compare_at(&mut self, at: Moment, row: Bytes) {
+        self.forget(&row);
+        self.due_at.insert(row.clone(), at);
+        self.due.insert((at, row));
+    }
+
+    /// Leaves a planned comparison as it is.
+    fn compare(&mut self, now: Moment, row: Bytes) {
+        self.compare_at(self.due_at.get(&row).copied().unwrap_or(now), row);
+    }
+
+    /// Returns false if earlier reports are missing.
+    pub(super) fn take(&mut self, report: PresenceReport, now: Moment) -> bool {
+        let mut session = self.by_id.remove(&report.session).unwrap_or_default();
+        if report.number == session.reports {
+            (session.reports, session.ends_at) = (report.number + 1, now + SESSION_LASTS);
+            for (row, is_here) in report.changes {
+                _ = if is_here { session.rows.insert(row.0.clone()) } else { session.rows.remove(&row.0) };
+                self.compare_at(if is_here { now } else { self.complete_at.max(now + GONE_AFTER) }, row.0);
+            }
+        }
+
+        let is_known = report.number < session.reports;
+        self.by_id.insert(report.session, session);
+        is_known
+    }
+
+    fn end_silent_ones(&mut self, now: Moment) {
+        let ended = Vec::from_iter(self.by_id.extract_if(.., |_, session| session.ends_at <= now));
+        ended
+            .into_iter()
+            .flat_map(|(_, session)| session.rows)
+            .for_each(|row| self.compare_at(now + GONE_AFTER, row));
+    }
+
+    fn rows_of(&self, address: &Address) -> impl Iterator<Item = &Bytes> {
+        let range = KeyRange::prefix(&address.present(""));
+        self.by_id.values().flat_map(move |session| session.rows.range::<[u8], _>(range.bounds()))
+    }
+}
+
+impl Leader {
+    pub(super) fn presence_of(&self, address: &Address) -> Option<TellPresence> {
+        self.local.entities.get(address.entity())?.presence
+    }
+
+    /// Adds what a call that writes has told its key, or has made it forget.
+    pub(super) fn keep_presence(
+        &mut self,
+        call: &Call,
+        deletes: bool,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let address = &call.address;
+        if self.presence_of(address).is_none() {
+            return Ok(());
+        }
+
+        if deletes {
+            for row in self.pending.candidates(&KeyRange::prefix(&address.present("")), usize::MAX)? {
+                changes.extend(self.pending.get(&row)?.map(|_| (row, Some(FORGOTTEN.into()))));
+            }
+        } else if self.pending.get(&address.state())?.is_none() {
+            for row in Vec::from_iter(self.sessions.rows_of(address).cloned()) {
+                self.sessions.compare_at(self.now(), row);
+            }
+        }
+
+        if let Some(Visit { purpose: Purpose::Presence { row, is_here }, .. }) = call.visit.as_deref() {
+            changes.insert(
+                row.0.clone(),
+                is_here.then(|| if deletes { FORGOTTEN.into() } else { Bytes::new() }),
+            );
+            self.sessions.compare(self.now(), row.0.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_news(&self, address: &Address, row: &[u8], is_here: bool) -> Result<bool, EntityError> {
+        Ok(match self.pending.get(row)? {
+            Some(value) if value == FORGOTTEN => is_here && self.pending.get(&address.state())?.is_some(),
+            told => is_here != told.is_some(),
+        })
+    }
+
+    pub(super) fn tell_presence(&mut self, now: Moment) -> Result<(), EntityError> {
+        self.sessions.end_silent_ones(now);
+        if let Some(first) = self.sessions.cursor.clone().filter(|_| now >= self.sessions.complete_at) {
+            let rows = self.pending.stored.keys(&between(first, join(&[&[PRESENT + 1]])), STEP_ROWS_MAX)?;
+            self.sessions.cursor = rows.last().map(|last| join(&[last, &[0]]));
+            for row in rows {
+                self.sessions.compare(now, row);
+            }
+        }
+
+        let until = self.now() + STEP_WITHIN;
+        while let Some((_, row)) = self.sessions.due.first().filter(|(at, _)| *at <= now).cloned()
+            && self.now() < until
+            && !self.pending.is_full()
+        {
+            // The call can fail, so the row is compared again.
+            self.sessions.compare_at(now + RETRY_AFTER, row.clone());
+            match self.presence_call(&row)? {
+                Some(call) => self.call(Invocation {
+                    call,
+                    deadline: Duration::MAX,
+                    reply: ReplyTo::default(),
+                    batch: None,
+                }),
+                None => self.sessions.forget(&row),
+            }
+        }
+        Ok(())
+    }
+
+    fn presence_call(&mut self, row: &Bytes) -> Result<Option<Call>, EntityError> {
+        let Some(address) = Address::of_row(row).filter(|_| row[0] == PRESENT) else { return Ok(None) };
+        let Some(tell) = self.presence_of(&address) else { return Ok(None) };
+
+        let is_here = self.sessions.by_id.values().any(|session| session.rows.contains(row));
+        if !self.is_news(&address, row, is_here)? {
+            if !is_here && self.pending.get(row)?.is_some() {
+                self.pending.write([(row.clone(), None)].into());
+            }
+            return Ok(None);
+        }
+
+        let visitor = String::from_utf8_lossy(&row[address.present("").len()..]).into_owned();
+        let action = tell(address.key(), visitor, is_here).into_action().map_err(EntityError::Failed)?;
+        let visit =
+            Visit { guests: Vec::new(), purpose: Purpose::Presence { row: Blob(row.clone()), is_here } };
+        let call = Call::new(address, action.name, action.body, Identity::Call(self.fresh_call_id()));
+        Ok(Some(Call { visit: Some(Box::new(visit)), ..call }))
+    }
+}

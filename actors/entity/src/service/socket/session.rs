@@ -1,0 +1,348 @@
+//! One socket: its login, its subscriptions, and the order of its calls.
+//!
+//! The calls of one key run one after the other. If the client has to repeat one, those that it has sent behind it are
+//! refused, too. So they keep their order, also if they are repeated at another node while this one still works.
+
+use super::message::{Incoming, Invocation, Message, wrong};
+use super::operation::{Prepared, Targets, forward};
+use super::transport::{Transport, is_temporary};
+use crate::call::protocol;
+use crate::call::subscription::Subscription;
+use crate::call::topic::Subscriber;
+use crate::group::node_state::NodeState;
+use crate::service::catalog::OpenEntity;
+use crate::service::routes::OpenMethod;
+use crate::store::rows::Address;
+use actix_http::ws::OpCode;
+use actix_web::http::StatusCode;
+use actix_web::web::Data;
+use futures_util::future::{AbortHandle, LocalBoxFuture, abortable};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_http::front::guest::{Guest, OpenCall, Peer};
+use ringwork_http::front::{AppState, Problem};
+use ringwork_http::visitors::Visitor;
+use ringwork_http::visitors::quota::Place;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const SUBSCRIPTIONS_MAX: usize = 256;
+const OPEN_CALLS_MAX: usize = 64;
+const INTERRUPTED_KEYS_MAX: usize = 256;
+/// It is kept for as long as the watch.
+const WATCH_BYTES_MAX: usize = 8 * 1024;
+/// Such a reply is sent however much waits for the client.
+const SMALL_REPLY_BYTES: usize = 1024;
+const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// Proxies close a connection after a minute of silence.
+const PING_EVERY: Duration = Duration::from_secs(30);
+
+/// What has happened.
+enum Event {
+    Received(Incoming),
+    /// The id of a call, its key and its reply.
+    Replied(u64, Address, Result<Vec<u8>, Problem>),
+    Unsubscribed(u64, Problem),
+    Cancelled,
+    MayRead,
+    PingDue,
+    Ended(Problem),
+}
+
+struct Waiting {
+    id: u64,
+    prepared: Prepared,
+    counted: OpenCall,
+}
+
+pub(super) struct Session {
+    state: Data<AppState>,
+    targets: Targets,
+    peer: Peer,
+    transport: Transport,
+    guest: Option<Guest>,
+    place: Option<Place>,
+    /// Of the task that ends the socket with its login, or without one.
+    expiry: Option<AbortHandle>,
+    tasks: FuturesUnordered<LocalBoxFuture<'static, Event>>,
+    subscriptions: BTreeMap<u64, (AbortHandle, Arc<Subscriber>)>,
+    /// For each key with a running call, those behind it.
+    queues: BTreeMap<Address, VecDeque<Waiting>>,
+    open_calls: usize,
+    /// The keys with a call that the client has to repeat.
+    interrupted: BTreeSet<Address>,
+    may_read: bool,
+}
+
+fn not_run(why: &str) -> Problem {
+    Problem::refused(&Refusal::Overloaded).because(why)
+}
+
+fn skipped() -> Problem {
+    not_run("an earlier call of this key has to be repeated first")
+}
+
+impl Session {
+    pub(super) fn new(
+        state: Data<AppState>,
+        local: &NodeState,
+        peer: Peer,
+        transport: Transport,
+    ) -> Box<Self> {
+        let targets = Targets { caller: local.caller.clone(), entities: OpenEntity::all(Some(local)) };
+        let (guest, place, expiry, tasks, subscriptions, queues, open_calls, interrupted) =
+            Default::default();
+        Box::new(Self {
+            state,
+            targets,
+            peer,
+            transport,
+            guest,
+            place,
+            expiry,
+            tasks,
+            subscriptions,
+            queues,
+            open_calls,
+            interrupted,
+            may_read: true,
+        })
+    }
+
+    fn start(&self, task: impl Future<Output = Event> + 'static) -> AbortHandle {
+        let (task, handle) = abortable(task);
+        self.tasks.push(Box::pin(task.map(|event| event.unwrap_or(Event::Cancelled))));
+        handle
+    }
+
+    /// The pings of all sockets are due at whole seconds, so that one wake-up sends many.
+    fn ping_later(&self) {
+        let fraction = Duration::from_nanos(self.state.core.clock.moment().subsec_nanos().into());
+        self.tasks.push(Box::pin(sleep(PING_EVERY - fraction).map(|()| Event::PingDue)));
+    }
+
+    pub(super) async fn run(mut self: Box<Self>) {
+        let mut closing = self.state.closing.clone();
+        self.tasks.push(Box::pin(async move {
+            let _ = closing.wait_for(|is_closing| *is_closing).await;
+            Event::Ended(Problem::refused(&Refusal::Stopping).of_a_read())
+        }));
+        let late = |()| Event::Ended(wrong(format!("log in within {LOGIN_WITHIN:?}")));
+        self.expiry = Some(self.start(sleep(LOGIN_WITHIN).map(late)));
+        self.ping_later();
+
+        let why = self.serve().await.err();
+        let transport = { *self }.transport;
+        Box::pin(transport.close(why)).await;
+    }
+
+    async fn serve(&mut self) -> Result<(), Problem> {
+        let output = self.transport.output.clone();
+        loop {
+            // Tasks come first, so that all their answers go out in one write.
+            let event = poll_fn(|context| match self.tasks.poll_next_unpin(context) {
+                Poll::Ready(Some(event)) => Poll::Ready(Ok(event)),
+                _ => self.transport.poll_next(context, self.may_read).map_ok(Event::Received),
+            });
+
+            match event.await? {
+                Event::Received(Incoming::Close) => return Ok(()),
+                Event::Received(incoming) => {
+                    match incoming {
+                        Incoming::Text(text) => Box::pin(self.take(&text)).await?,
+                        Incoming::Ping(bytes) => output.frame(OpCode::Pong, &bytes),
+                        Incoming::Pong | Incoming::Close => {}
+                    }
+                    self.keep_to_rate();
+                }
+                Event::Replied(id, address, reply) => self.end_call(id, address, reply),
+                Event::Unsubscribed(id, problem) => {
+                    self.subscriptions.remove(&id);
+                    self.refuse(id, problem);
+                }
+                Event::Cancelled => {}
+                Event::MayRead => self.may_read = true,
+                Event::PingDue if !std::mem::take(&mut self.transport.is_alive) => {
+                    return Err(wrong("the client has not answered a ping"));
+                }
+                Event::PingDue => {
+                    // Browsers answer the first one also while a page sleeps. Pages see only the second.
+                    output.frame(OpCode::Ping, &[]);
+                    output.frame(OpCode::Text, b"{}");
+                    self.ping_later();
+                }
+                Event::Ended(problem) => return Err(problem),
+            }
+
+            if self.interrupted.len() > INTERRUPTED_KEYS_MAX {
+                return Err(not_run("the calls of too many keys have to be repeated"));
+            }
+        }
+    }
+
+    fn keep_to_rate(&mut self) {
+        let pause = self.guest.as_ref().map_or(LOGIN_WITHIN / 100, |guest| guest.quota.message());
+        self.may_read = pause.is_zero();
+        if !self.may_read {
+            self.tasks.push(Box::pin(sleep(pause).map(|()| Event::MayRead)));
+        }
+    }
+
+    fn refuse(&self, id: u64, problem: Problem) {
+        let masked = self.guest.as_ref().and_then(|guest| guest.mask(problem.status()));
+        self.transport.output.problem(Some(id), &masked.unwrap_or(problem));
+    }
+
+    /// An error ends the socket. Before the login, each one does.
+    async fn take(&mut self, text: &[u8]) -> Result<(), Problem> {
+        let (id, taken) = match Message::parse(text) {
+            Ok(message) => (Some(message.id()), self.carry_out(message, text).await),
+            Err(problem) => (Message::id_in(text), Err(problem)),
+        };
+        match id.filter(|_| self.guest.is_some()) {
+            Some(id) => taken.unwrap_or_else(|problem| self.refuse(id, problem)),
+            None => taken?,
+        }
+        Ok(())
+    }
+
+    async fn carry_out(&mut self, message: Message, text: &[u8]) -> Result<(), Problem> {
+        match (message, &self.guest) {
+            (Message::Login { id, token }, _) => Box::pin(self.log_in(id, token)).await?,
+            (_, None) => return Err(wrong("the first message is a login")),
+            (Message::Ping { id }, _) => self.transport.output.reply(id, b"null"),
+            (Message::Cancel { id }, _) => {
+                self.subscriptions.remove(&id).into_iter().for_each(|(task, _)| task.abort())
+            }
+            (Message::Follow { id, entity, key, after }, Some(guest)) => {
+                self.subscribe(id, self.targets.events(&entity, &key, guest)?.subscribe(after)?, None)?;
+            }
+            (
+                Message::Watch(asked @ Invocation { id, idempotency_key: None, pipelined: false, .. }),
+                Some(guest),
+            ) if text.len() <= WATCH_BYTES_MAX => {
+                let Prepared { request, open, .. } = self.targets.method(asked, text, guest, &self.state)?;
+                self.subscribe(id, request.subscribe(None)?, Some(open))?;
+            }
+            (Message::Watch(_), _) => {
+                return Err(wrong(format!(
+                    "a watch has up to {WATCH_BYTES_MAX} bytes, and no options of a call"
+                )));
+            }
+            (Message::Call(asked @ Invocation { id, pipelined, .. }), Some(guest)) => {
+                let prepared = self.targets.method(asked, text, guest, &self.state)?;
+                let counted = match self.interrupted.remove(&prepared.address) && pipelined {
+                    true => Err(skipped()),
+                    false if self.open_calls < OPEN_CALLS_MAX => guest.begin_call(&self.state),
+                    false => Err(not_run(&format!("a socket has up to {OPEN_CALLS_MAX} open calls"))),
+                };
+                let counted =
+                    counted.inspect_err(|_| _ = self.interrupted.insert(prepared.address.clone()))?;
+                self.add_call(Waiting { id, prepared, counted });
+            }
+        }
+        Ok(())
+    }
+
+    async fn log_in(&mut self, id: u64, token: Option<String>) -> Result<(), Problem> {
+        let guest = Guest::log_in(&self.state, self.peer, token.as_deref().map(str::trim)).await?;
+        let name = guest.visitor().map(Visitor::id);
+        match &self.guest {
+            None => self.place = Some(guest.quota.request().and_then(|()| guest.quota.open_socket())?),
+            Some(before) if before.visitor().map(Visitor::id) == name => {}
+            Some(_) => return Err(Problem::wrong_token("it is another visitor's; open another socket")),
+        }
+
+        let denied = self.start(guest.clone().until_denied(self.state.security.clone()).map(Event::Ended));
+        self.expiry.replace(denied).inspect(AbortHandle::abort);
+        for (_, subscriber) in self.subscriptions.values() {
+            subscriber.renew(protocol::Guest(guest.visitor().cloned()));
+        }
+
+        // The clock of a browser can be wrong, so it is told a duration.
+        let expires_ms =
+            guest.login.as_ref().filter(|login| login.key.is_some()).map(|login| login.expires_ms);
+        let reply = json!({
+            "visitor": name,
+            "expires_in_ms": expires_ms.map(|ms| ms.saturating_sub(self.state.core.clock.wall_ms())),
+            "message_bytes_max": self.transport.reader.bytes_max(),
+        });
+        self.transport.output.reply(id, reply.to_string().as_bytes());
+        self.guest = Some(guest);
+        Ok(())
+    }
+
+    fn subscribe(
+        &mut self,
+        id: u64,
+        subscription: Subscription,
+        open: Option<&'static OpenMethod>,
+    ) -> Result<(), Problem> {
+        // A problem ends whatever has its id.
+        if let Some((task, _)) = self.subscriptions.remove(&id) {
+            task.abort();
+            return Err(wrong("another subscription had this id; both have ended"));
+        }
+        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+            return Err(wrong(format!("a socket has up to {SUBSCRIPTIONS_MAX} subscriptions")));
+        }
+
+        let (subscriber, output) = (subscription.subscriber.clone(), self.transport.output.clone());
+        let task = self.start(async move {
+            Event::Unsubscribed(id, forward(id, &mut { subscription }, open, &output).await)
+        });
+        self.subscriptions.insert(id, (task, subscriber));
+        Ok(())
+    }
+
+    fn add_call(&mut self, call: Waiting) {
+        self.open_calls += 1;
+        match self.queues.get_mut(&call.prepared.address) {
+            Some(queue) => queue.push_back(call),
+            None => self.begin_call(call, VecDeque::new()),
+        }
+    }
+
+    fn begin_call(&mut self, call: Waiting, behind: VecDeque<Waiting>) {
+        let Waiting { id, prepared: Prepared { address, open, request }, counted } = call;
+        self.queues.insert(address.clone(), behind);
+
+        let (state, writes) = (self.state.clone(), open.method.writes);
+        self.tasks.push(Box::pin(async move {
+            let reply =
+                request.encoded_reply().await.map_err(Problem::from).and_then(|it| (open.reply_as_json)(&it));
+            let status = reply.as_ref().map_or_else(Problem::status, |_| StatusCode::OK);
+            counted.end(&state, address.entity(), if writes { "POST" } else { "GET" }, status);
+            Event::Replied(id, address, if writes { reply } else { reply.map_err(Problem::of_a_read) })
+        }));
+    }
+
+    fn end_call(&mut self, id: u64, address: Address, mut reply: Result<Vec<u8>, Problem>) {
+        let bytes = || reply.as_ref().map_or_else(|problem| problem.to_json().to_string().len(), Vec::len);
+        if self.transport.output.is_full() && bytes() > SMALL_REPLY_BYTES {
+            reply = Err(Problem::unknown("the call has run, but too many answers wait for the client"));
+        }
+
+        let is_repeated = reply.as_ref().is_err_and(is_temporary);
+        match reply {
+            Ok(json) => self.transport.output.reply(id, &json),
+            Err(problem) => self.refuse(id, problem),
+        }
+
+        self.open_calls -= 1;
+        let mut behind = self.queues.remove(&address).unwrap_or_default();
+        if is_repeated {
+            self.open_calls -= behind.len();
+            behind.into_iter().for_each(|call| self.refuse(call.id, skipped()));
+            self.interrupted.insert(address);
+        } else if let Some(next) = behind.pop_front() {
+            self.begin_call(next, behind);
+        }
+    }
+}

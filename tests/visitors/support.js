@@ -1,0 +1,168 @@
+// Secured clusters, tokens and sockets for the tests of visitors.
+
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { constants, generateKeyPairSync, sign } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { request } from "node:https";
+import { tmpdir } from "node:os";
+import { after } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
+import { promisify } from "node:util";
+import WebSocket from "ws";
+
+export const directory = mkdtempSync(`${tmpdir()}/ringwork-visitors-`);
+let lastPort = Number(process.env.BASE_PORT ?? 28500);
+export const newPort = () => ++lastPort;
+
+/** What has to end with the tests. */
+export const endings = [];
+const children = new Set();
+process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
+after(async () => {
+  await Promise.all(endings.map((end) => end()));
+  await Promise.all([...children].map((child) => child.kill("SIGKILL") && once(child, "exit")));
+  rmSync(directory, { recursive: true });
+});
+
+export function launch(program, words, log) {
+  const output = openSync(log, "a");
+  const child = spawn(program, words, { env: { ...process.env, LEDGER_VERSION: "club" }, stdio: ["ignore", output, output] });
+  children.add(child);
+  return child.on("exit", () => children.delete(child));
+}
+
+export async function until(what, holds) {
+  for (const end = Date.now() + 90_000; !(await holds()); await pause(50)) assert(Date.now() < end, what);
+}
+
+export function newKey(kid, alg = "RS256", modulusLength = 2048) {
+  const kind = { RS: "rsa", PS: "rsa", ES: "ec", Ed: "ed25519" }[alg.slice(0, 2)];
+  const { privateKey, publicKey } = generateKeyPairSync(kind, { modulusLength, namedCurve: `P-${alg.slice(2)}` });
+  const [secret, jwk] = [privateKey, publicKey].map((key) => ({ ...key.export({ format: "jwk" }), kid, alg }));
+  return { privateKey, secret, jwk };
+}
+
+export const KEY = newKey("first");
+export const nowSeconds = () => Math.floor(Date.now() / 1000);
+
+export function token(sub, claims = {}, header = {}, { jwk, privateKey } = KEY) {
+  const parts = [{ alg: jwk.alg, kid: jwk.kid, ...header }, { iss: "tests", aud: "app", sub, exp: nowSeconds() + 3600, ...claims }];
+  const [{ alg }, text] = [parts[0], parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".")];
+  const pss = alg.startsWith("PS") && { padding: constants.RSA_PKCS1_PSS_PADDING, saltLength: constants.RSA_PSS_SALTLEN_DIGEST };
+  const hash = /\d$/.test(alg) ? `sha${alg.slice(2)}` : null;
+  return `${text}.${sign(hash, Buffer.from(text), { key: privateKey, dsaEncoding: "ieee-p1363", ...pss }).toString("base64url")}`;
+}
+
+export const KEY_FILE = `${directory}/keys.json`;
+writeFileSync(KEY_FILE, JSON.stringify({ keys: [KEY.jwk] }));
+export const WITH_KEY_FILE = ["visitors.issuer=tests", "visitors.audience=app", `visitors.keys=${KEY_FILE}`];
+
+const execute = promisify(execFile);
+await execute(process.env.LEDGER, ["cert", "create", "n1=127.0.0.1", "n2=127.0.0.1", "n3=127.0.0.1"], { cwd: directory });
+const OPERATOR = `${directory}/certificates/operator`;
+export const AUTHORITY = `${OPERATOR}/authority.pem`;
+const ca = readFileSync(AUTHORITY);
+
+export class TrustingSocket extends WebSocket {
+  constructor(url, options) {
+    super(url, { ca, ...options });
+  }
+}
+
+class Node {
+  constructor(program, name) {
+    Object.assign(this, { program, name, port: newPort(), peers: `127.0.0.1:${newPort()}` });
+    Object.assign(this, { url: `https://127.0.0.1:${this.port}`, data: `${directory}/${this.port}` });
+  }
+
+  async start() {
+    const places = ["--name", this.name, "--data-dir", this.data, "--http", `127.0.0.1:${this.port}`, "--cluster", this.peers];
+    const settings = [`security.certificates=${directory}/certificates/${this.name}`, ...this.settings];
+    this.process = launch(this.program, ["start", ...places, ...settings.flatMap((one) => ["--set", one])], `${this.data}.log`);
+    await until(`${this.name} is ready`, async () => {
+      assert.equal(this.process.exitCode, null, readFileSync(`${this.data}.log`).toString());
+      return (await this.ask("GET", "/health/ready")).status === 200;
+    });
+  }
+
+  async stop(signal) {
+    this.process.kill(signal);
+    await until(`${this.name} has ended`, () => !children.has(this.process));
+  }
+
+  async run(...words) {
+    const env = { ...process.env, RINGWORK_NODE: this.url, RINGWORK_CERTIFICATES: OPERATOR };
+    return (await execute(this.program, words, { env })).stdout;
+  }
+
+  /** The status is 0 without an answer. A stream is closed after its head. */
+  ask(method, path, login, body, more) {
+    const headers = { "content-type": "application/json", ...(login && { authorization: `Bearer ${login}` }), ...more };
+    return new Promise((done) => {
+      request({ host: "127.0.0.1", port: this.port, method, path, headers, ca, agent: false }, async (answer) => {
+        const chunks = answer.headers["content-type"] === "text/event-stream" ? [] : await answer.toArray().catch(() => []);
+        const text = Buffer.concat(chunks).toString();
+        answer.destroy();
+        done({ status: answer.statusCode, headers: answer.headers, text, json: () => JSON.parse(text) });
+      })
+        .on("error", () => done({ status: 0 }))
+        .end(body && JSON.stringify(body));
+    });
+  }
+
+  /** A socket without the generated client. `ask` returns the first answer, or why the socket has closed. */
+  async socket() {
+    const socket = Object.assign(new TrustingSocket(`${this.url}/entities/socket`), { answers: [] });
+    endings.push(() => socket.terminate());
+    socket.on("message", (text) => socket.answers.push(JSON.parse(text)));
+    await once(socket, "open");
+
+    let lastId = 0;
+    socket.answer = async (id) => {
+      const find = () => socket.answers.find((answer) => answer.id === id || answer.id === null);
+      await until(`message ${id} has an answer`, find);
+      return find();
+    };
+    socket.tell = (message) => socket.send(JSON.stringify({ id: ++lastId, ...message })) ?? lastId;
+    socket.ask = (message) => socket.answer(socket.tell(message));
+    return socket;
+  }
+
+  async loggedIn(login) {
+    const socket = await this.socket();
+    assert.equal((await socket.ask({ type: "login", token: login })).problem, undefined);
+    return socket;
+  }
+}
+
+/** The nodes, and the token of an administrator. */
+export async function cluster(program, count, settings, isSecured = true) {
+  const nodes = Array.from({ length: count }, (_, number) => new Node(program, `n${number + 1}`));
+  const [first, ...others] = nodes;
+  const common = ["cluster.ring_size=12", `security.required=${isSecured}`, `visitors.urls=${nodes.map((node) => node.url)}`];
+  await Promise.all(nodes.map((node) => Object.assign(node, { settings: [...common, ...settings] }).start()));
+
+  for (const node of others) await node.run("cluster", "join", first.peers);
+  const commit = async () => JSON.parse(await first.run("cluster", "plan", "--json")).changes.length === count - 1 && first.run("cluster", "commit");
+  if (others.length) await until("the joins are committed", () => commit().catch(() => false));
+  await first.run("wait", "settled");
+
+  const admin = JSON.parse(await first.run("user", "add", "root", "--role", "admin", "--token", "--json")).token;
+  for (const node of nodes) await until("the user is known", async () => (await node.ask("GET", "/admin/status", admin)).status === 200);
+  return { nodes, admin };
+}
+
+/** Kills or stops each node in turn. `progress` counts something that has to go on meanwhile. */
+export async function restartEach(nodes, progress) {
+  const goesOn = (before = progress()) => until("it goes on", () => progress() > before + 10);
+  for (const signal of ["SIGKILL", "SIGTERM"]) {
+    for (const node of nodes) {
+      await goesOn();
+      await node.stop(signal);
+      await goesOn();
+      await node.start();
+    }
+  }
+}

@@ -1,0 +1,114 @@
+// Which tokens count, and where their keys come from.
+
+import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { IdentityProvider } from "./provider.js";
+import { KEY, KEY_FILE, WITH_KEY_FILE, cluster, newKey, nowSeconds, token, until } from "./support.js";
+
+const { LEDGER } = process.env;
+const ask = (node, login) => node.ask("GET", "/prices/tea", login);
+const status = async (node, login) => (await ask(node, login)).status;
+const doctor = (node) => node.run("doctor").catch((error) => error.stdout);
+
+test("wrong tokens are refused", async () => {
+  const { nodes: [node] } = await cluster(LEDGER, 1, WITH_KEY_FILE);
+  const others = ["RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"].map((alg) => newKey(alg, alg));
+  const [weak, forEncryption, foreign] = [newKey("weak", "RS256", 1024), newKey("enc"), newKey("first")];
+  const keys = [...[KEY, weak, ...others].map((key) => key.jwk), { ...forEncryption.jwk, use: "enc" }, { kty: "new" }];
+  writeFileSync(KEY_FILE, `\ufeff${JSON.stringify({ keys }, null, 1).replaceAll("\n", "\r\n")}`, "utf16le");
+
+  const unsigned = (alg) => token("ann", {}, { alg }).replace(/\.[^.]*$/, "");
+  const right = [
+    ...others.map((key) => token("ann", {}, {}, key)),
+    token("ä|b", { aud: ["other", "app"], exp: nowSeconds() + 600.5, groups: "x".repeat(9000) }, { typ: "application/AT+JWT", kid: undefined, n: 1 }),
+  ];
+  for (const login of right) assert.equal((await ask(node, login)).text, "null");
+
+  for (const [login, why] of [
+    [`${unsigned("none")}.`, /algorithm/],
+    [`${unsigned("HS256")}.${createHmac("sha256", KEY.jwk.n).update(unsigned("HS256")).digest("base64url")}`, /algorithm/],
+    [token("ann", {}, { alg: "PS256" }), /algorithm/],
+    [token("ann", {}, { jwk: foreign.jwk }, foreign), /signature/],
+    [token("ann", {}, {}, weak), /no key/],
+    [token("ann", {}, {}, forEncryption), /no key/],
+    [token("ann", {}, { typ: "logout+jwt" }), /type/],
+    [token("ann", {}, { crit: ["x"], x: 1 }), /crit/],
+    [token("ann", { iss: "tests/" }), /issuer/],
+    [token("ann", { iss: ["tests", "other"] }), /issuers/],
+    [token("ann", { aud: "other" }), /audience/],
+    ...["iss", "aud", "exp", "sub"].map((name) => [token("ann", { [name]: undefined }), new RegExp(`claim ${name}`)]),
+    [token("ann", { exp: nowSeconds() - 11 }), /expired/],
+    [token("ann", { nbf: nowSeconds() + 600 }), /not valid yet/],
+    [token("ann", { iat: nowSeconds() + 600 }), /not valid yet/],
+    [token("ann", { events: {} }), /event/],
+    [token("ann", { cnf: {} }), /holder/],
+    [token("ann", { groups: "x".repeat(17_000) }), /16 KiB/],
+    ...["", "a\0b", "a".repeat(256)].map((id) => [token(id), /1 to 255/]),
+    ["dev:ann", /secured/],
+  ]) {
+    const answer = await ask(node, login);
+    assert.deepEqual([answer.status, answer.headers["www-authenticate"]], [401, "Bearer"], String(why));
+    assert.match(answer.json().detail, why);
+  }
+});
+
+test("keys rotate under load", async () => {
+  const provider = await new IdentityProvider().start();
+  const settings = [...provider.settings, "visitors.keys_interval=2s", "visitors.requests_per_second=9999"];
+  const { nodes, admin } = await cluster(LEDGER, 3, settings);
+  const first = await provider.token();
+  const socket = await nodes[0].loggedIn(first);
+
+  let count = 0;
+  const load = async (node) => {
+    while (count < 400) {
+      if (++count % 100 === 50) provider.rotate();
+      assert.equal(await status(node, await provider.token()), 200);
+    }
+  };
+  await Promise.all([...nodes, ...nodes, ...nodes].map(load));
+
+  // Made-up keys must not make a node flood the provider.
+  const before = provider.keyRequests;
+  const unknown = await Promise.all(Array.from({ length: 200 }, (_, kid) => status(nodes[0], token("ann", {}, { kid: `x${kid}` }))));
+  assert.deepEqual([new Set(unknown), provider.keyRequests - before < 100], [new Set([401]), true]);
+
+  provider.keys.pop();
+  provider.configure();
+  assert.match((await socket.answer(null)).problem.detail, /withdrawn/);
+
+  const last = await provider.token();
+  provider.stop();
+  await nodes[0].stop("SIGTERM");
+  await nodes[0].start();
+  assert.deepEqual([await status(nodes[0], last), await status(nodes[0], first)], [200, 503]);
+  assert.match(await doctor(nodes[0]), /visitors: at n1, the keys cannot be renewed/);
+  assert.match((await nodes[0].ask("GET", "/metrics", admin)).text, /^ringwork_visitor_keys_failing 1/m);
+
+  await provider.start();
+  await until("the keys are renewed", async () => /ok +visitors/.test(await doctor(nodes[0])));
+});
+
+test("security ends the login for development", async () => {
+  const { nodes: [node] } = await cluster(LEDGER, 1, ["visitors.development_login=true"], false);
+  assert.deepEqual((await node.ask("GET", "/clubs/a/who", "dev:%C3%A4")).json(), ["ä", 0]);
+  assert.equal((await node.ask("GET", "/clubs/a/count", "dev:ann")).status, 403);
+
+  const socket = await node.loggedIn("dev:ann");
+  await node.run("set", "security.required", "true");
+  assert.equal((await socket.answer(null)).problem.code, "wrong-token");
+  assert.equal(await status(node, "dev:ann"), 401);
+});
+
+test("wrong settings stop the start", async () => {
+  for (const [settings, why] of [
+    [["visitors.development_login=true"], /cannot be on/],
+    [["visitors.issuer=https://id.invalid"], /visitors.audience/],
+    [["visitors.issuer=http://id.invalid", "visitors.audience=app"], /https:/],
+    [["visitors.issuer=tests", "visitors.audience=app", "visitors.keys=README.md"], /no JSON Web Key Set/],
+  ]) {
+    await assert.rejects(cluster(LEDGER, 1, settings), why);
+  }
+});
