@@ -107,9 +107,17 @@ class Connection {
 
   /** @param {WebSocket} socket @returns {Promise<unknown>} */
   open(socket) {
-    const detail = `no connection to ${socket.url}; a page of another site has to be in http.allowed_origins`;
     this.socket = socket;
-    socket.onerror = socket.onclose = () => this.end({ code: "disconnected", detail: this.lastId ? "the connection is lost" : detail });
+    socket.onerror = socket.onclose = () => {
+      if (this.lastId || this.hasEnded) return this.end({ code: "disconnected", detail: "the connection is lost" });
+
+      // A secured node asks for an optional certificate. Chromium opens no socket until a request has answered that.
+      if (globalThis.location && socket.url.startsWith("wss:")) {
+        const [url, signal] = [new URL("login", socket.url.replace("wss:", "https:")), AbortSignal.timeout(CONNECT_WITHIN_MS)];
+        fetch(url, { mode: "no-cors", credentials: "include", signal }).catch(() => {});
+      }
+      this.end({ code: "disconnected", detail: `no connection to ${socket.url}; is it down, or is this page not in http.allowed_origins?` });
+    };
     socket.onmessage = ({ data }) => this.receive(parse(data));
     return new Promise((opened) => (socket.onopen = opened));
   }
