@@ -94,10 +94,9 @@ impl Room {
 
     #[presence]
     fn seen(&mut self, context: &mut Context, visitor: String, is_here: bool) {
-        if is_here {
-            self.here.insert(visitor.clone())
-        } else {
-            self.here.remove(&visitor)
+        match is_here {
+            true => self.here.insert(visitor.clone()),
+            false => self.here.remove(&visitor),
         };
         self.leave_when_idle(context, &visitor);
     }

@@ -136,7 +136,8 @@ async function enter(app, key) {
 function start() {
   /** @param {Status} status */
   const onStatus = (status) => {
-    byId("status").textContent = status.connected ? `connected as ${status.visitor}` : status.error.message;
+    byId("status").textContent = status.connected ? `connected as ${status.visitor}` : "connecting…";
+    byId("status").title = status.connected ? status.url : status.error.message;
     if (status.connected) page.me = status.visitor;
     else if (status.error.code === "wrong-token" && !canRenew()) {
       app.$close();

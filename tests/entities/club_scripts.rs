@@ -143,6 +143,7 @@ fn presence_outlasts_nodes() {
         passes(async move |cluster| {
             let nodes = voters(&cluster).await;
             let (dying, staying) = (nodes[dying], nodes[2]);
+            with(&cluster, staying, async |clubs| clubs.at("a").set_cell(1).await.unwrap()).await;
             for (node, name, ms) in
                 [(dying, "a", 99_000), (staying, "a", 99_000), (dying, "b", 99_000), (staying, "c", 1000)]
             {
@@ -160,12 +161,18 @@ fn presence_outlasts_nodes() {
 }
 
 #[test]
-fn presence_revives_no_key() {
+fn presence_creates_no_key() {
     passes(async |cluster| {
         let [leader, node, _] = voters(&cluster).await;
         stay(&cluster, node, "a", 99_000);
-        stay(&cluster, node, "b", 5000);
+        stay(&cluster, node, "b", 7000);
         pause(2000).await;
+        assert_eq!(with(&cluster, node, async |clubs| clubs.keys().await.unwrap().entries).await, []);
+
+        with(&cluster, node, async |clubs| clubs.at("a").set_cell(1).await.unwrap()).await;
+        pause(2000).await;
+        assert_eq!(visits(&cluster, node).await, "+a+b");
+
         with(&cluster, node, async |clubs| clubs.at("a").close().await.unwrap()).await;
         kill(&cluster, leader).await;
         pause(20_000).await;

@@ -84,7 +84,10 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
         "kv.pb_enabled",
         "kv.pb_address",
         "search.duplicate_ids",
-    ] {
+    ]
+    .into_iter()
+    .chain(keys().map(|key| key.name).filter(|name| name.contains("visitors")))
+    {
         assert!(of_settings.insert(key.to_owned(), Settings::default().value(key).unwrap()).is_none());
     }
     assert_eq!(of_settings, of_table);
@@ -384,7 +387,12 @@ fn values_of_a_type_that_no_setting_takes_are_refused_for_every_key() {
                 }
                 Kind::Endpoints { .. } | Kind::Origins { .. } => wrong == "[]",
                 Kind::Flag => wrong == "true",
-                _ => false,
+                // These are checked together.
+                _ => {
+                    let texts =
+                        ["visitors.issuer", "visitors.audience", "visitors.keys", "visitors.id_claim"];
+                    texts.contains(&key.name) && wrong == "\"\""
+                }
             };
             if empty_is_right {
                 continue;

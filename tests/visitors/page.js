@@ -16,7 +16,8 @@ const { nodes, admin } = await cluster(process.env.ROOMS, 3, provider.settings);
 const proxy = `127.0.0.1:${newPort()}`;
 Object.assign(provider, { tokenSeconds: 8, pages: [`${nodes[0].url}/`, `http://${proxy}/`] }).configure();
 
-const browser = await chromium.launch({ executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim() });
+const executablePath = execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
+const browser = await chromium.launch({ executablePath, ignoreDefaultArgs: ["--disable-back-forward-cache"] });
 endings.push(() => browser.close());
 
 /** With the settings of the manual, but other addresses and no certificate of its own. */
@@ -95,6 +96,10 @@ for (const [how, url] of [["directly", nodes[0].url], ["through nginx", `http://
 
     const eve = await visit(url, "eve", how);
     await until("all are here", async () => (await ann.locator("#people .here").count()) === 3);
+    await eve.goto(`${url}/page.css`);
+    await ann.getByText("away").waitFor();
+    await eve.evaluate("setTimeout(() => history.back())");
+    await until("she is back", async () => (await ann.locator("#people .here").count()) === 3);
     await eve.close();
     await ann.getByText("away").waitFor();
 

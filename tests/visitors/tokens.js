@@ -16,13 +16,14 @@ test("wrong tokens are refused", async () => {
   const { nodes: [node] } = await cluster(LEDGER, 1, WITH_KEY_FILE);
   const others = ["RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"].map((alg) => newKey(alg, alg));
   const [weak, forEncryption, foreign] = [newKey("weak", "RS256", 1024), newKey("enc"), newKey("first")];
+  others[0].jwk.n = Buffer.from(others[0].jwk.n, "base64url").toString("base64");
   const keys = [...[KEY, weak, ...others].map((key) => key.jwk), { ...forEncryption.jwk, use: "enc" }, { kty: "new" }];
   writeFileSync(KEY_FILE, `\ufeff${JSON.stringify({ keys }, null, 1).replaceAll("\n", "\r\n")}`, "utf16le");
 
   const unsigned = (alg) => token("ann", {}, { alg }).replace(/\.[^.]*$/, "");
   const right = [
     ...others.map((key) => token("ann", {}, {}, key)),
-    token("ä|b", { aud: ["other", "app"], exp: nowSeconds() + 600.5, groups: "x".repeat(9000) }, { typ: "application/AT+JWT", kid: undefined, n: 1 }),
+    token("ä|b", { aud: ["other", "app"], nbf: null, exp: nowSeconds() + 600.5, groups: "x".repeat(9000) }, { typ: "application/AT+JWT", kid: undefined, n: 1 }),
   ];
   for (const login of right) assert.equal((await ask(node, login)).text, "null");
 
@@ -89,6 +90,11 @@ test("keys rotate under load", async () => {
 
   await provider.start();
   await until("the keys are renewed", async () => /ok +visitors/.test(await doctor(nodes[0])));
+
+  await nodes[1].stop("SIGTERM");
+  nodes[1].settings = nodes[1].settings.map((setting) => setting.replace("audience=", "audience=other-"));
+  await nodes[1].start();
+  await until("the difference is found", async () => /take different tokens.*n2/.test(await doctor(nodes[0])));
 });
 
 test("security ends the login for development", async () => {

@@ -15,6 +15,8 @@ club.who.watch({}, ([name]) => name?.trim());
 
 // @ts-expect-error: an argument is missing
 club.say();
+// @ts-expect-error: it takes none
+club.join({ text: "" });
 // @ts-expect-error: it has another type
 club.say({ text: 1 });
 // @ts-expect-error: it may be too large for a number

@@ -18,7 +18,8 @@ use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
 const SOCKETS: usize = 10_000;
-/// workerd has three open files for each key.
+/// workerd has three open files for each key and two for each socket, and a process may get only 20 000.
+const WORKERD_SOCKETS: usize = 9000;
 const WORKERD_KEYS: usize = 2000;
 const CALLERS: usize = 64;
 const EVENTS: usize = 30;
@@ -113,13 +114,15 @@ impl Visitor {
     async fn say(&mut self, is_http: bool) -> Outcome {
         let (arguments, once) = (json!({ "text": "x".repeat(100) }), now().as_nanos().to_string());
         if !is_http {
-            return self.ask(json!({ "type": "call", "method": "say", "arguments": arguments, "idempotency_key": once })).await;
+            let call =
+                json!({ "type": "call", "method": "say", "arguments": arguments, "idempotency_key": once });
+            return self.ask(call).await;
         }
 
         let (Self { number, key, .. }, body) = (&*self, arguments.to_string());
         let request = format!(
-            "POST /clubs/{key}/say HTTP/1.1\r\nhost: n\r\nauthorization: Bearer dev:{number}\r\nidempotency-key: {once}\r\n\
-             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            "POST /clubs/{key}/say HTTP/1.1\r\nhost: n\r\nauthorization: Bearer dev:{number}\r\n\
+             idempotency-key: {once}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
         self.request(&request, "200").await
@@ -166,17 +169,17 @@ async fn idle(server: &Process, count: usize) -> Outcome<(f64, f64)> {
 }
 
 /// From the start of the call that publishes.
-async fn event_p99_ms(server: &Process) -> Outcome<f64> {
-    let mut followers = followers(server.http, SOCKETS, |_| "all".to_owned()).await?;
+async fn event_p99_ms(server: &Process, count: usize) -> Outcome<f64> {
+    let mut followers = followers(server.http, count, |_| "all".to_owned()).await?;
     let (mut speaker, mut delays) =
-        (Visitor::member(server.http, SOCKETS, "all".to_owned()).await?, Vec::new());
+        (Visitor::member(server.http, count, "all".to_owned()).await?, Vec::new());
     sleep(CALM_AFTER / 3).await;
 
     for _ in 0..EVENTS {
         sleep(EVENT_PAUSE).await;
         let begun = now();
         let arrive = async {
-            for _ in 0..SOCKETS {
+            for _ in 0..count {
                 delays.extend(followers.arrivals.recv().await.map(|at| at - begun));
             }
             Ok(())
@@ -184,7 +187,7 @@ async fn event_p99_ms(server: &Process) -> Outcome<f64> {
         timeout(IDLE_FOR, try_join(speaker.say(false), arrive)).await??;
     }
     delays.sort_unstable();
-    Ok(delays.get(SOCKETS * EVENTS * 99 / 100).ok_or("the sockets have closed")?.as_secs_f64() * 1000.0)
+    Ok(delays.get(count * EVENTS * 99 / 100).ok_or("the sockets have closed")?.as_secs_f64() * 1000.0)
 }
 
 async fn calls(servers: &[&Process], is_http: bool) -> Outcome<Measured> {
@@ -217,7 +220,7 @@ async fn calls(servers: &[&Process], is_http: bool) -> Outcome<Measured> {
     })
 }
 
-fn workerd(suite: &Suite) -> Outcome<Process> {
+fn start_workerd(suite: &Suite) -> Outcome<Process> {
     let (directory, at) = (suite.directory.path().join("workerd"), address(85, 8098));
     std::fs::create_dir_all(&directory)?;
     std::fs::write(directory.join("main.js"), include_str!("workerd.js"))?;
@@ -233,22 +236,20 @@ fn workerd(suite: &Suite) -> Outcome<Process> {
 async fn measure_both(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome {
     let (cluster, _) =
         Cluster::start_at(81, programs, &suite.directory.path().join("sockets"), 3, &SETTINGS)?;
-    let (nodes, workerd) = (Vec::from_iter(cluster.running()), workerd(suite)?);
+    let (nodes, workerd) = (Vec::from_iter(cluster.running()), start_workerd(suite)?);
 
     let (ours, theirs) = try_join(idle(nodes[0], SOCKETS), idle(&workerd, WORKERD_KEYS)).await?;
     let beside = |figure: f64| format!("workerd, with {WORKERD_KEYS}: {figure:.1}");
     table.row("an idle socket with a key of its own", Bar::Most(30.0, 30.0), ours.0, "KB", beside(theirs.0));
     table.row("a node with 10 000 of them", Bar::Most(2.0, 2.0), ours.1, "%", beside(theirs.1));
 
+    // It would keep the files of those keys open.
+    drop(workerd);
     sleep(CALM_AFTER).await;
-    let (ours, theirs) = (event_p99_ms(nodes[0]).await?, event_p99_ms(&workerd).await?);
-    table.row(
-        "p99 of an event for 10 000 sockets",
-        Bar::Most(200.0, 200.0),
-        ours,
-        "ms",
-        format!("workerd: {theirs:.0}"),
-    );
+    let (ours, workerd) = (event_p99_ms(nodes[0], SOCKETS).await?, start_workerd(suite)?);
+    table.row("p99 of an event for 10 000 sockets", Bar::Most(200.0, 200.0), ours, "ms", "three copies");
+    let theirs = event_p99_ms(&workerd, WORKERD_SOCKETS).await?;
+    table.row("the same in workerd", Bar::None, theirs, "ms", format!("one copy, {WORKERD_SOCKETS} sockets"));
 
     let mut rounds = [const { Vec::new() }; 3];
     for turn in (0..suite.rounds as usize).flat_map(|round| (round..round + 3).map(|turn| turn % 3)) {
@@ -265,8 +266,10 @@ async fn measure_both(suite: &Suite, programs: &Programs, table: &mut Table) -> 
     let (mut deaf, before_mb) =
         (Visitor::member(nodes[0].http, 0, "0".to_owned()).await?, nodes[0].resident_mb());
     for id in 0..256 {
-        let arguments = json!({ "bytes": 10_000 + id });
-        deaf.send(json!({ "type": "watch", "id": id, "entity": "clubs", "key": "0", "method": "large", "arguments": arguments })).await?;
+        let mut watch =
+            json!({ "type": "watch", "id": id, "entity": "clubs", "key": "0", "method": "large" });
+        watch["arguments"] = json!({ "bytes": 10_000 + id });
+        deaf.send(watch).await?;
     }
     let mut speaker = Visitor::member(nodes[0].http, 1, "0".to_owned()).await?;
     for _ in 0..4000 {
@@ -284,7 +287,7 @@ async fn measure_both(suite: &Suite, programs: &Programs, table: &mut Table) -> 
 }
 
 pub async fn measure(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome {
-    ringwork::runtime::platform::open_files::raise_for(SOCKETS + 3 * WORKERD_KEYS)?;
+    ringwork::runtime::platform::open_files::raise_for(2 * WORKERD_SOCKETS)?;
     let programs = Programs { ledger_version: "club", ..programs.clone() };
     LocalSet::new().run_until(measure_both(suite, &programs, table)).await
 }

@@ -278,6 +278,16 @@ impl Findings {
         );
     }
 
+    fn check_visitor_tokens(&mut self, overview: &Overview) {
+        let mut taken = overview.reports.iter().map(|(name, report)| (name, &report.visitor_tokens));
+        if let Some((first, tokens)) = taken.next()
+            && let Some((other, _)) = taken.find(|(_, others)| *others != tokens)
+        {
+            let found = format!("the members take different tokens, such as {first} and {other}");
+            self.add("visitors", false, found, "give all the same visitors.issuer, audience and id_claim");
+        }
+    }
+
     fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
         let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
         if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
@@ -299,6 +309,7 @@ fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs,
     findings.check_placement(overview, ring);
     findings.check_methods(overview);
     findings.check_jobs(failing);
+    findings.check_visitor_tokens(overview);
     for (name, report) in &overview.reports {
         findings.check_backlogs(name, report);
         findings.check_limits(name, report);

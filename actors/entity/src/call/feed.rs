@@ -77,7 +77,7 @@ async fn run(caller: Arc<Caller>, group: GroupId) {
             continue;
         };
 
-        // Without a position, all topics read again, and so cannot miss a change before it. They also learn of an error.
+        // Without a position, all topics read again, so they miss no change before it. They also learn of an error.
         let since = known_until;
         let hashes = match changed {
             Ok(changed) => {

@@ -250,8 +250,8 @@ pub(crate) struct Observed {
     /// For each guest.
     pub(crate) allowed: Vec<bool>,
     pub(crate) content: Content,
-    /// If the entity wants to learn who is present: whether the key exists.
-    pub(crate) presence: Option<bool>,
+    /// Whether the entity wants to know that the guest is here.
+    pub(crate) has_presence: bool,
 }
 
 #[derive(Serialize, Deserialize)]

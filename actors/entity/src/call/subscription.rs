@@ -136,10 +136,7 @@ impl Subscription {
         reading.into_iter().for_each(|reading| reading.end(observed.content.bytes()));
         feed::start(&self.caller, self.group)?;
 
-        if let (None, Some(exists), Some(Guest(Some(visitor)))) = (&self.presence, observed.presence, guest) {
-            if !exists && quota.is_some_and(|quota| quota.new_key().is_err()) {
-                return Err(EntityError::NewKey);
-            }
+        if let (None, true, Some(Guest(Some(visitor)))) = (&self.presence, observed.has_presence, guest) {
             self.presence = Some(Presence::begin(
                 &self.caller,
                 self.group,

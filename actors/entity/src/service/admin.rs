@@ -359,8 +359,8 @@ async fn restore(
         RestoreOrder::Finish(id) => backup::finish(&caller, &id).await,
     };
 
-    let why = "the cluster has entities, and these cannot be merged with a backup. Restore it into a new cluster, or \
-        name the other modules with --only";
+    let why = "the cluster has entities, and these cannot be merged with a backup. Restore it into a new cluster \
+        that no client has written to, or name the other modules with --only";
     match done {
         Err(EntityError::Conflict) => Err(Problem::conflict("has-entities", why)),
         done => Ok(done.map(|()| Json(json!({})))?),

@@ -53,9 +53,10 @@ impl Generators {
             let optional = if route.required.is_empty() { " | void" } else { "" };
             let (arguments, reply, error) =
                 (type_of(&object, "input."), type_of(&reply, "types."), type_of(&error, "types."));
+            let arguments = if route.arguments.is_empty() { "Record<string, never>" } else { &arguments };
 
             let kind = if route.writes || open.method.is_async { "Method" } else { "Watchable" };
-            if route.summary != route.name {
+            if route.summary.trim_start_matches("r#") != route.name {
                 text += &format!("    {}\n", comment(route.summary));
             }
             text +=

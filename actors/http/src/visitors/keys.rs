@@ -27,23 +27,24 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
 impl Key {
     fn parse(key: &Value) -> Option<Self> {
         let text = |name| key[name].as_str();
-        let part = |name| Some(text(name)?.trim_end_matches('='));
+        // Some providers write plain base64.
+        let part = |name| Some(text(name)?.trim_end_matches('=').replace('+', "-").replace('/', "_"));
         let verifies = key["key_ops"].as_array().is_none_or(|uses| uses.contains(&"verify".into()));
         if !verifies || text("use").is_some_and(|purpose| purpose != "sig") {
             return None;
         }
 
-        let point = || DecodingKey::from_ec_components(part("x")?, part("y")?).ok();
+        let point = || DecodingKey::from_ec_components(&part("x")?, &part("y")?).ok();
         let (algorithm, public) = match (text("kty")?, text("crv"), text("alg")) {
             ("RSA", _, named) if part("n")?.len() >= MODULUS_LETTERS_MIN => {
                 let algorithm = named.unwrap_or("RS256").parse().ok();
                 let algorithm = algorithm.filter(|it| AlgorithmFamily::Rsa.algorithms().contains(it))?;
-                (algorithm, DecodingKey::from_rsa_components(part("n")?, part("e")?).ok()?)
+                (algorithm, DecodingKey::from_rsa_components(&part("n")?, &part("e")?).ok()?)
             }
             ("EC", Some("P-256"), None | Some("ES256")) => (Algorithm::ES256, point()?),
             ("EC", Some("P-384"), None | Some("ES384")) => (Algorithm::ES384, point()?),
             ("OKP", Some("Ed25519"), None | Some("EdDSA")) => {
-                (Algorithm::EdDSA, DecodingKey::from_ed_components(part("x")?).ok()?)
+                (Algorithm::EdDSA, DecodingKey::from_ed_components(&part("x")?).ok()?)
             }
             _ => return None,
         };

@@ -84,7 +84,8 @@ impl Provider {
     fn visitor(&self, claims: &Value, key: &Key, now_ms: u64) -> Result<Verified, Rejection> {
         let in_ms = |time: &Value| time.as_f64().map(|seconds| (seconds * 1000.0) as u64);
         let latest_ms = now_ms + self.clock_tolerance.as_millis() as u64;
-        let mut beginnings = ["nbf", "iat"].into_iter().filter_map(|name| claims.get(name));
+        let mut beginnings =
+            ["nbf", "iat"].into_iter().map(|name| &claims[name]).filter(|time| !time.is_null());
         require(beginnings.all(|time| in_ms(time).is_some_and(|ms| ms <= latest_ms)), "it is not valid yet")?;
 
         require(claims["iss"].is_string(), "it has several issuers")?;

@@ -96,6 +96,8 @@ pub struct Report {
     pub entities: Option<Vec<(bool, String)>>,
     /// The same for visitors. Null without any.
     pub visitors: Option<Vec<(bool, String)>>,
+    /// The issuer, audience and id claim of the tokens that the node takes. Null without an identity provider.
+    pub visitor_tokens: Option<[String; 3]>,
     /// The timers, messages and effects that are due, and wait for a place.
     pub backlogs: Vec<Backlog>,
     /// The requests that this node has received, by module.
@@ -152,6 +154,10 @@ fn report(state: &AppState) -> Report {
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
         entities: core.entity_hooks().map(|hooks| hooks.health.findings()),
+        visitor_tokens: state.security.visitors().and_then(|visitors| {
+            let provider = visitors.options.provider.as_ref()?;
+            Some([&provider.issuer, &provider.audience, &provider.id_claim].map(String::clone))
+        }),
         visitors: state.security.visitors().map(|visitors| visitors.findings(state.security.is_required())),
         backlogs: core.backlogs(),
         modules: state.modules.traffic.by_module(),

@@ -41,9 +41,8 @@ impl Leader {
         };
 
         let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
-        let presence = has_presence.then(exists).transpose()?;
         self.observations += 1;
-        encoded(&Observed { at: (self.term, self.observations), allowed, content, presence }).map(Some)
+        encoded(&Observed { at: (self.term, self.observations), allowed, content, has_presence }).map(Some)
     }
 
     fn content(&self, call: &Call, method: Method) -> Result<Content, Fault> {

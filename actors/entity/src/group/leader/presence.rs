@@ -23,8 +23,6 @@ const GONE_AFTER: Duration = Duration::from_secs(2);
 const STEP_ROWS_MAX: usize = 512;
 const STEP_WITHIN: Duration = Duration::from_millis(10);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// The value of a row after the deletion of its key, which is told again when it exists again.
-const FORGOTTEN: &[u8] = &[1];
 
 #[derive(Default)]
 struct Session {
@@ -54,6 +52,9 @@ impl Sessions {
 
     pub(super) fn look_again(&mut self, now: Moment) {
         (self.complete_at, self.cursor) = (now + SESSION_LASTS, Some(join(&[&[PRESENT]])));
+        for row in Vec::from_iter(self.by_id.values().flat_map(|session| session.rows.iter().cloned())) {
+            self.compare(now, row);
+        }
     }
 
     fn forget(&mut self, row: &Bytes) {
@@ -121,9 +122,8 @@ impl Leader {
         }
 
         if deletes {
-            for row in self.pending.candidates(&KeyRange::prefix(&address.present("")), usize::MAX)? {
-                changes.extend(self.pending.get(&row)?.map(|_| (row, Some(FORGOTTEN.into()))));
-            }
+            let rows = self.pending.candidates(&KeyRange::prefix(&address.present("")), usize::MAX)?;
+            changes.extend(rows.into_iter().map(|row| (row, None)));
         } else if self.pending.get(&address.state())?.is_none() {
             for row in Vec::from_iter(self.sessions.rows_of(address).cloned()) {
                 self.sessions.compare_at(self.now(), row);
@@ -131,20 +131,15 @@ impl Leader {
         }
 
         if let Some(Visit { purpose: Purpose::Presence { row, is_here }, .. }) = call.visit.as_deref() {
-            changes.insert(
-                row.0.clone(),
-                is_here.then(|| if deletes { FORGOTTEN.into() } else { Bytes::new() }),
-            );
+            changes.insert(row.0.clone(), (*is_here && !deletes).then(Bytes::new));
             self.sessions.compare(self.now(), row.0.clone());
         }
         Ok(())
     }
 
+    /// Looking creates no key: an open page would revive a deleted one, or make a new cluster refuse its restore.
     pub(super) fn is_news(&self, address: &Address, row: &[u8], is_here: bool) -> Result<bool, EntityError> {
-        Ok(match self.pending.get(row)? {
-            Some(value) if value == FORGOTTEN => is_here && self.pending.get(&address.state())?.is_some(),
-            told => is_here != told.is_some(),
-        })
+        Ok(is_here != self.pending.get(row)?.is_some() && self.pending.get(&address.state())?.is_some())
     }
 
     pub(super) fn tell_presence(&mut self, now: Moment) -> Result<(), EntityError> {
@@ -183,9 +178,6 @@ impl Leader {
 
         let is_here = self.sessions.by_id.values().any(|session| session.rows.contains(row));
         if !self.is_news(&address, row, is_here)? {
-            if !is_here && self.pending.get(row)?.is_some() {
-                self.pending.write([(row.clone(), None)].into());
-            }
             return Ok(None);
         }
 

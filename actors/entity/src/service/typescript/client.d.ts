@@ -46,8 +46,8 @@ export interface EventOptions {
 /** Gets each event once, and in order. */
 export type Events<Event> = (onEvent: (event: Event, id: number) => void, options?: EventOptions) => Stop;
 
-/** With `renew`, the last token was refused or ends soon, so do not take it from a cache. */
-export type GetToken = (wanted: { renew: boolean }) => string | Promise<string>;
+/** With `renew`, the last token was refused or ends soon, so do not take it from a cache. `null` is no login. */
+export type GetToken = (wanted: { renew: boolean }) => string | null | Promise<string | null>;
 
 export type Status = { connected: true; visitor: string | null; url: string } | { connected: false; error: CallError };
 

@@ -24,6 +24,7 @@ const [BUSY_SILENCE_MS, IDLE_SILENCE_MS] = [2000, 35_000];
 const PING_WITHIN_MS = 5000;
 /** A node that only refuses for so long may be cut off from the others. */
 const REFUSALS_FOR_MS = 4000;
+const PAGE_EVENTS = ["pagehide", "pageshow"];
 
 export class CallError extends Error {
   /** @param {Problem} problem @param {boolean} [mayHaveRun] @param {string} [idempotencyKey] */
@@ -61,6 +62,9 @@ function stringify(message) {
   const marked = JSON.stringify(message, (name, it) => {
     if (it instanceof Map || it instanceof Set || (typeof it === "number" && !Number.isFinite(it))) {
       throw new CallError({ code: "bad-call", detail: `${name} is ${it}, which JSON does not have` });
+    }
+    if (typeof it === "string" && /\p{Surrogate}/u.test(it)) {
+      throw new CallError({ code: "bad-call", detail: `${name} has half a character, as of an emoji that was cut` });
     }
 
     // Such a number may have been rounded. With an exponent, only a float takes it.
@@ -116,7 +120,10 @@ class Connection {
         const [url, signal] = [new URL("login", socket.url.replace("wss:", "https:")), AbortSignal.timeout(CONNECT_WITHIN_MS)];
         fetch(url, { mode: "no-cors", credentials: "include", signal }).catch(() => {});
       }
-      this.end({ code: "disconnected", detail: `no connection to ${socket.url}; is it down, or is this page not in http.allowed_origins?` });
+
+      // A browser does not say why.
+      const causes = "the node is down, a proxy drops the header Upgrade, or the page is not in http.allowed_origins";
+      this.end({ code: "disconnected", detail: `no connection to ${socket.url}: ${causes}` });
     };
     socket.onmessage = ({ data }) => this.receive(parse(data));
     return new Promise((opened) => (socket.onopen = opened));
@@ -220,11 +227,23 @@ class Client {
     this.turn = Math.floor(Math.random() * urls.length);
     this.getToken = getToken;
     this.onStatus = options.onStatus;
+    for (const type of PAGE_EVENTS) globalThis.addEventListener?.(type, this);
+  }
+
+  /**
+   * A browser keeps a page for its back button, with its socket open. The visitor would stay present.
+   * @param {Event} event @returns {void}
+   */
+  handleEvent(event) {
+    if (!("persisted" in event && event.persisted)) return;
+    this.newest?.end({ code: "disconnected", detail: "the page was left" });
+    clearTimeout(this.timer);
+    if (event.type === "pageshow" && !this.closed) this.connect();
   }
 
   /** @param {boolean} renew @returns {Promise<string>} The message of a login. */
   async login(renew) {
-    return JSON.stringify({ type: "login", token: await this.getToken?.({ renew }) });
+    return JSON.stringify({ type: "login", token: (await this.getToken?.({ renew })) ?? undefined });
   }
 
   /** @returns {Promise<void>} */
@@ -249,7 +268,10 @@ class Client {
   loggedIn(connection, url, { reply }) {
     // Open calls must not be repeated under another name.
     if (this.visitor !== undefined && this.visitor !== reply.visitor) {
-      return this.close({ code: "closed", detail: "the token is now that of another visitor; connect again" });
+      const problem = { code: "closed", detail: "the token is now that of another visitor; connect again" };
+      const ended = [...this.subscriptions];
+      this.close(problem);
+      return ended.forEach((subscription) => guarded(() => subscription.take({ problem })));
     }
     [this.ready, this.visitor, this.problem] = [connection, reply.visitor, undefined];
     connection.bytesMax = reply.message_bytes_max;
@@ -288,6 +310,7 @@ class Client {
   /** @param {Problem} problem @returns {void} */
   close(problem) {
     this.closed = problem;
+    for (const type of PAGE_EVENTS) globalThis.removeEventListener?.(type, this);
     clearTimeout(this.timer);
     this.subscriptions.clear();
     this.newest?.end(problem);
@@ -442,7 +465,7 @@ class Client {
       if (problem) return fail(problem);
       if (id !== undefined) return onEvent(event, (after = id));
       if (behind !== undefined && !onStart) return fail({ code: "behind", detail: `the events after ${after} are not kept` });
-      if (behind === undefined && after !== undefined) return;
+      if (behind === undefined && after !== undefined && after !== null) return;
       after = Number(behind ?? start);
       onStart?.(after);
     });
