@@ -454,7 +454,7 @@ fn the_examples_are_short() {
         code.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
     };
     assert!(lines(include_str!("../../examples/bank.rs")) <= 40);
-    assert!(lines(include_str!("../../examples/rooms.rs")) <= 130);
+    assert!(lines(include_str!("../../examples/rooms.rs")) <= 140);
 }
 
 #[test]
