@@ -121,7 +121,8 @@ test("one visitor has limits", async () => {
   for (const [key, status] of [["a", 200], ["b", 429], ["a", 200]]) assert.equal((await node.ask("POST", `/clubs/${key}/join`, ann)).status, status);
 
   const socket = await node.loggedIn(ann);
-  assert.equal((await socket.ask({ type: "watch", entity: "clubs", key: "c", method: "who" })).problem.code, "too-many-keys");
+  assert.equal((await socket.ask({ type: "watch", entity: "clubs", key: "c", method: "who" })).problem, undefined);
+  assert.equal((await socket.ask({ type: "call", entity: "clubs", key: "c", method: "join" })).problem.code, "too-many-keys");
   await assert.rejects(node.loggedIn(ann), /sockets_max/);
   assert.match((await node.ask("GET", "/clubs/a/%65vents", ann)).text, /sockets_max/);
 

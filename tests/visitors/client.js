@@ -30,7 +30,7 @@ test("values arrive as they were sent", async () => {
 
   for (const first of [2 ** 60, NaN, -1]) await assert.rejects(club.echo({ sample: [first, 0, 0, null, {}] }), { code: "bad-call" });
   await assert.rejects(club.say({ text: "x".repeat(100_000) }), { code: "too-large", mayHaveRun: false });
-  await assert.rejects(club.say({ text: "\ud800" }), { code: "bad-message" });
+  await assert.rejects(club.say({ text: "\ud800" }), { code: "bad-call" });
   assert((await Promise.all(upTo(20).map(() => club.large({ bytes: 1_500_000 })))).every(([, text]) => text.length === 1_500_000));
 });
 
