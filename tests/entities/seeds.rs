@@ -244,7 +244,8 @@ fn seeds_find_trust_in_damaged_journals() {
             let run = std::panic::catch_unwind(|| run_seed(host, *seed, false, step, check));
             !run.is_ok_and(|report| report.violations.is_empty())
         };
-        let found = SEEDS.into_iter().find(fails);
+        // Any change of the messages changes which seeds find it.
+        let found = (0..40).find(fails);
         println!("{mutant:?}: {found:?}");
         assert!(found.is_some(), "{mutant:?} is not found");
     }
