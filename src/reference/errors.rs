@@ -233,6 +233,7 @@ pub(super) const REQUESTS: &[Row] = &[
          still appear. Retry with the same key; simply repeat a read",
         "",
     ),
+    ("404", &["unknown-run"], "the key has no run of a workflow with this name; it may have ended", ""),
     ("404", &["not-failing"], "no timer, message or effect with this id fails", ""),
     ("404", &["not-quarantined"], "no call with this id is in quarantine", ""),
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),

@@ -2,7 +2,7 @@
 //! of it is in an unnamed constant, so it adds no names to the author's module.
 
 use crate::parse::{Argument, Entity, Method};
-use crate::{index, visitors};
+use crate::{index, visitors, workflow};
 use proc_macro_crate::{FoundCrate, crate_name};
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote, quote_spanned};
@@ -65,6 +65,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
     let (terms, queries, index_routes) =
         (index::terms(entity), index::queries(entity), index::routes(entity));
+    let (workflows, listed_workflows) = workflow::expand(entity);
     let (of_visitors, declarations) = (visitors::constants(entity), visitors::declarations(entity));
     quote! {
         #errors
@@ -101,6 +102,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
             #(#messages)*
             #queries
+            #workflows
 
             impl __ringwork::internal::Registered for #state {
                 const METHODS: &'static [__ringwork::Method] = &[#(#calls),*];
@@ -108,6 +110,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                 const HAS_EVENTS_ROUTE: bool = #has_events_route;
                 #index_routes
                 #of_visitors
+                #listed_workflows
             }
 
             __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));
@@ -154,6 +157,15 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 const NAME: &'static str = #name;
                 const WRITES: bool = #writes;
                 const TAKES_CONTEXT: bool = #takes_context;
+
+                #[inline]
+                fn apply(
+                    self,
+                    state: &mut dyn ::core::any::Any,
+                    context: &mut dyn ::core::any::Any,
+                ) -> ::core::option::Option<#reply> {
+                    __ringwork::internal::apply(self, state, context)
+                }
 
                 fn is_declined(reply: &#reply) -> bool {
                     __ringwork::Type::<#reply>::OF.is_error(reply)

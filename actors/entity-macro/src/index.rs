@@ -4,11 +4,10 @@ use crate::parse::{self, Entity, named, require};
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote, quote_spanned};
 use syn::ext::IdentExt;
-use syn::parse::ParseStream;
 use syn::spanned::Spanned;
 use syn::{
-    Attribute, Error, GenericArgument, Ident, ImplItemFn, Meta, PathArguments, ReceiverKind, Result,
-    ReturnType, Type,
+    Attribute, Error, GenericArgument, Ident, ImplItemFn, PathArguments, ReceiverKind, Result, ReturnType,
+    Type,
 };
 
 const NAME_BYTES_MAX: usize = 64;
@@ -44,15 +43,7 @@ fn element_of(kind: &Type) -> Option<&Type> {
 pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn) -> Result<Index> {
     let (signature, attributes) = (&function.sig, &function.attrs);
     let ident = signature.ident.clone();
-    let version = match attribute.meta {
-        Meta::Path(_) => Ok(1),
-        _ => attribute.parse_args_with(|input: ParseStream| {
-            require(input.parse::<Ident>()? == "version", attribute, "")?;
-            parse::version(input)
-        }),
-    };
-    let version =
-        version.map_err(|_| Error::new(attribute.span(), "write `#[index]`, or `#[index(version = 2)]`"))?;
+    let version = parse::version_in(attribute, "index")?;
 
     let form = "an index is `fn name(&self) -> Term`, and may return an `Option` or a `Vec` of owned terms";
     let ReturnType::Type(_, returned) = &signature.output else { return Err(Error::new(ident.span(), form)) };

@@ -5,6 +5,7 @@ mod folder;
 mod index;
 mod parse;
 mod visitors;
+mod workflow;
 
 use proc_macro::TokenStream;
 use quote::quote;
@@ -19,6 +20,7 @@ use quote::quote;
 ///   `allow = visitors` means all of them, and `allow = anybody` needs no login.
 /// - `events(type = Happened, allow = is_member)` opens the events, and names their type for the generated client.
 /// - `#[presence]` on `fn name(&mut self, visitor: String, is_here: bool)` tells a key who subscribes to it.
+/// - `#[workflow]` on `async fn name(flow: &Flow<Self>, …)` makes a process that survives crashes and deploys.
 /// - `#[index]` on `fn name(&self) -> Term` lets queries find a key by that term. It can have a `#[route]`, too.
 ///   `#[index(version = 2)]` builds it again after its code has changed.
 /// - `#[serde(default)]` lets callers leave an argument out.

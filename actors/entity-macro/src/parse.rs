@@ -2,6 +2,7 @@
 
 use crate::index::{self, Index};
 use crate::visitors;
+use crate::workflow::{self, Workflow};
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote_spanned};
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub(crate) struct Entity {
     pub(crate) conversions: BTreeMap<u32, Ident>,
     pub(crate) methods: Vec<Method>,
     pub(crate) indexes: Vec<Index>,
+    pub(crate) workflows: Vec<Workflow>,
     /// Of single methods. The others are still generated, so that their callers get no further errors.
     pub(crate) errors: TokenStream,
 }
@@ -70,7 +72,7 @@ pub(crate) fn named<'a>(attributes: &'a [Attribute], name: &'a str) -> impl Iter
     attributes.iter().filter(move |attribute| attribute.path().is_ident(name))
 }
 
-fn is_named(kind: &Type, name: &str) -> bool {
+pub(crate) fn is_named(kind: &Type, name: &str) -> bool {
     matches!(kind, Type::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == name))
 }
 
@@ -98,6 +100,19 @@ pub(crate) fn version(input: ParseStream) -> Result<u32> {
     require(version > 0, &literal, "versions begin with 1").map(|()| version)
 }
 
+/// That of `#[name]`, or of `#[name(version = 2)]`.
+pub(crate) fn version_in(attribute: &Attribute, name: &str) -> Result<u32> {
+    let version = match attribute.meta {
+        Meta::Path(_) => Ok(1),
+        _ => attribute.parse_args_with(|input: ParseStream| {
+            require(input.parse::<Ident>()? == "version", attribute, "")?;
+            version(input)
+        }),
+    };
+    version
+        .map_err(|_| Error::new(attribute.span(), format!("write `#[{name}]`, or `#[{name}(version = 2)]`")))
+}
+
 /// The entity without its methods.
 fn options(input: ParseStream, state: &Type) -> Result<Entity> {
     let unnamed = |_| Error::new(Span::call_site(), "give the entity a name: `#[entity(\"accounts\")]`");
@@ -115,6 +130,7 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         conversions,
         methods,
         indexes,
+        workflows: Vec::new(),
         errors,
     };
 
@@ -144,9 +160,14 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
 
     for item in &block.items {
         let ImplItem::Fn(function) = item else { continue };
-        let added = match ["convert", "index"].map(|name| named(&function.attrs, name).next()) {
-            [Some(attribute), _] => add_conversion(attribute, function, &mut entity),
-            [_, Some(attribute)] => index::parse(attribute, function).map(|index| entity.indexes.push(index)),
+        let added = match ["convert", "index", "workflow"].map(|name| named(&function.attrs, name).next()) {
+            [.., Some(attribute)] => {
+                workflow::parse(attribute, function, &entity).map(|it| entity.workflows.push(it))
+            }
+            [Some(attribute), ..] => add_conversion(attribute, function, &mut entity),
+            [_, Some(attribute), _] => {
+                index::parse(attribute, function).map(|index| entity.indexes.push(index))
+            }
             _ => method(function, &entity).map(|method| entity.methods.extend(method)),
         };
         entity.errors.extend(added.err().map(Error::into_compile_error));
@@ -176,7 +197,7 @@ fn add_conversion(attribute: &Attribute, function: &ImplItemFn, entity: &mut Ent
 }
 
 /// The name under which a method is sent and stored.
-fn stored_name(function: &ImplItemFn, entity: &Entity) -> Result<String> {
+pub(crate) fn stored_name(function: &ImplItemFn, entity: &Entity) -> Result<String> {
     let ident = function.sig.ident.unraw();
     let name = match named(&function.attrs, "formerly").next() {
         Some(attribute) => {
@@ -281,7 +302,7 @@ pub(crate) fn route_options(route: &Attribute, writes: bool) -> Result<(String, 
     Ok((permission.as_ref().map_or(Ok(usual.to_owned()), word)?, guard))
 }
 
-fn argument(typed: &PatType, state: &Type) -> Result<Argument> {
+pub(crate) fn argument(typed: &PatType, state: &Type) -> Result<Argument> {
     let inner = if let Type::Reference(reference) = &*typed.ty { &reference.elem } else { &typed.ty };
     require(!is_named(inner, "Context"), &typed.ty, "write `context: &mut Context` right after `self`")?;
     let Pat::Ident(pattern) = &*typed.pat else {
@@ -327,7 +348,9 @@ pub(crate) fn remove_our_attributes(block: &mut ItemImpl) {
     for item in &mut block.items {
         let ImplItem::Fn(function) = item else { continue };
         function.attrs.retain(|it| {
-            !["route", "convert", "formerly", "index", "presence"].iter().any(|ours| it.path().is_ident(ours))
+            !["route", "convert", "formerly", "index", "presence", "workflow"]
+                .iter()
+                .any(|ours| it.path().is_ident(ours))
         });
         for input in &mut function.sig.inputs {
             if let FnArg::Typed(typed) = input {

@@ -2,7 +2,7 @@
 //!
 //! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`topic`], [`caller`],
 //! [`sharing`], [`feed`], [`presence`], [`subscription`], [`coverage`], [`entity`], [`state`], [`collection`],
-//! [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`], [`method`].
+//! [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`], [`flow`], [`method`].
 
 pub(crate) mod caller;
 pub(crate) mod client;
@@ -13,6 +13,7 @@ pub(crate) mod encoding;
 pub(crate) mod entity;
 pub(crate) mod feed;
 pub(crate) mod fields;
+pub(crate) mod flow;
 pub(crate) mod following;
 pub(crate) mod inner_calls;
 pub(crate) mod inspect;

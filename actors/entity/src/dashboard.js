@@ -4,6 +4,9 @@
  * @typedef {{group: number, state: string, leader: string | null, voters: string[], missing: string[],
  *   lag: number}} EntityGroup
  * @typedef {{entity: string, name: string, built_groups: number, obstacle: string | null}} EntityIndex
+ * @typedef {{name: string, kind: string, begun_ms: number, ended_ms: number | null, failures: number, outcome: string}} RunAwait
+ * @typedef {{key: string, name: string, workflow: string, started_ms: number, state: string, cancelled: boolean,
+ *   waits_for: string[], due_ms: number | null, error: string | null, awaits: RunAwait[]}} EntityRun
  */
 
 const ENTITY_KEYS_SHOWN = 50;
@@ -61,7 +64,7 @@ async function showElements(wanted) {
 /** @param {Content[]} content */
 function showEntityKeys(...content) {
   replaceContent("#entities-keys", ...content);
-  ["key", "fields", "elements"].forEach((part) => show(`#entities-${part}`));
+  ["key", "runs", "fields", "elements"].forEach((part) => show(`#entities-${part}`));
 }
 
 async function listLargestKeys() {
@@ -74,13 +77,48 @@ async function listLargestKeys() {
 /** @param {string} entity @param {string} key */
 async function showEntityKey(entity, key) {
   const query = new URLSearchParams({ entity, key });
-  const found = await getExactly(`/admin/backup/entities/key?${query}`, AbortSignal.timeout(REQUEST_WITHIN_MS));
+  const { runs = [], ...found } = await getExactly(`/admin/backup/entities/key?${query}`, AbortSignal.timeout(REQUEST_WITHIN_MS));
   show("#entities-key", JSON.stringify({ key, ...found }, null, 2));
+  showRuns(entity, JSON.parse(JSON.stringify(runs)));
 
   /** @type {{field: string}[]} */
   const collections = found.collections;
   replaceContent("#entities-fields", ...collections.flatMap((it) => entityButton(`Elements of ${it.field}`, () => showElements({ entity, key, field: it.field }))));
   show("#entities-elements");
+}
+
+/** @param {string} entity @param {EntityRun[]} runs */
+function showRuns(entity, runs) {
+  /** @param {number | null} ms */
+  const time = (ms) => (ms === null ? "" : new Date(ms).toLocaleString());
+  /** @param {string} label @param {EntityRun} run */
+  const order = (label, { key, name }) => entityButton(label, async () => {
+    if (label === "Cancel" && !confirm(`Cancel the run ${name} of ${key}?`)) return;
+    await request(`/admin/entities/runs/${label.toLowerCase()}?${new URLSearchParams({ entity, key, run: name })}`, { method: "POST", body: {} });
+    await showEntityKey(entity, key);
+  });
+
+  const rows = runs.map((run) => [
+    make("span", "", ...entityButton(run.key, () => showEntityKey(entity, run.key))), run.name, run.workflow, time(run.started_ms),
+    make("span", `badge ${run.state === "stuck" ? "bad" : run.error ? "warn" : "good"}`, run.state, run.cancelled ? ", cancelled" : ""),
+    run.error ?? run.waits_for.join(", "), time(run.due_ms),
+    make("span", "", ...(run.error ? order("Retry", run) : []), ...(run.cancelled ? [] : order("Cancel", run))),
+  ]);
+  const awaits = runs.flatMap((run) => run.awaits.map((it) => [run.name, it.name, it.kind, time(it.begun_ms), time(it.ended_ms), String(it.failures), it.outcome]));
+  replaceContent("#entities-runs",
+    rows.length ? table(["Key", "Run", "Workflow", "Started", "State", "Waits for", "Due", "Actions"], rows) : "",
+    awaits.length ? table(["Run", "Await", "Kind", "Begun", "Ended", "#Failures", "Outcome"], awaits) : "");
+}
+
+/** @param {boolean} stuck @param {string} [after] */
+async function listRuns(stuck, after) {
+  const [entity, prefix] = ["entity", "prefix"].map((name) => field("entities-search", name).value);
+  const query = new URLSearchParams({ entity, stuck: String(stuck), ...(prefix && { prefix }), ...(after && { after }) });
+  /** @type {{runs: EntityRun[], next: string | null}} */
+  const { runs, next } = await get(`/admin/backup/entities/runs?${query}`);
+
+  showEntityKeys(...(next ? entityButton("Next runs", () => listRuns(stuck, next)) : []), runs.length ? "" : "No runs.");
+  showRuns(entity, runs);
 }
 
 async function listEntityKeys() {
@@ -94,5 +132,8 @@ async function listEntityKeys() {
 }
 
 find("#entities-largest").addEventListener("click", () => attempt("#entities-error", listLargestKeys));
+for (const which of ["all", "stuck"]) {
+  find(`#entities-${which}-runs`).addEventListener("click", () => attempt("#entities-error", () => listRuns(which === "stuck")));
+}
 onSubmit("entities-search", "#entities-error", listEntityKeys);
 onOpen("entities", "#entities-error", openEntities);

@@ -21,7 +21,10 @@ pub use {serde, serde_json};
 pub mod internal {
     pub use crate::call::client::Entities;
     pub use crate::call::entity::Index;
+    pub use crate::call::entity::{OwnKey, RunCall};
     pub use crate::call::fields::Fields;
+    pub use crate::call::flow::{Ending, Flow, Start, Workflow};
+    pub use crate::call::method::apply;
     pub use crate::call::method::{Allow, Guarding, TellPresence};
     pub use crate::call::query::{IndexQuery, Indexed, query};
     pub use crate::error::EntityError;

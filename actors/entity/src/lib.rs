@@ -14,6 +14,7 @@
 
 mod call;
 mod error;
+mod flow_test;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 #[doc(hidden)]
@@ -38,10 +39,12 @@ pub mod entities {
     pub use crate::call::client::{Entities, Key, Request};
     pub use crate::call::collection::{Log, Map};
     pub use crate::call::context::Context;
-    pub use crate::call::entity::{Entity, OwnKey, Recipient, TimerCall};
+    pub use crate::call::entity::{Entity, OwnKey, Recipient, RunCall, TimerCall};
+    pub use crate::call::flow::{AwaitName, Cancelled, Flow, FlowCall, FlowKey, FlowStep};
     pub use crate::call::following::{Event, Follower, Watcher};
     pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
+    pub use crate::flow_test::FlowTest;
     pub use crate::service::registration::{HostEntities, ServeEntities};
     pub use ringwork_entity_macro::include_folder;
     pub use ringwork_node::modules::Visitor;

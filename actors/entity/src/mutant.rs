@@ -56,6 +56,12 @@ pub enum Mutant {
     IgnoreChangedElements,
     /// A guard runs before its call waits for the key.
     GuardBeforeQueue,
+    /// A step begins before the results before it are committed.
+    StepBeforeCommit,
+    /// A call wakes a waiting run only in memory, and not in its own entry.
+    WakeRunOnlyInMemory,
+    /// The record of a run's call is removed in one entry, and its reply is written in the next.
+    RecordReplySeparately,
 }
 
 #[cfg(feature = "mutants")]

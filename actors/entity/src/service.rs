@@ -1,7 +1,7 @@
 //! Entities as part of a program: routes, commands and registration.
 //!
-//! Each module imports only from those before it: [`admin`], [`push`], [`routes`], [`catalog`], [`typescript`],
-//! [`socket`], [`commands`], [`registration`].
+//! Each module imports only from those before it: [`admin`], [`runs`], [`push`], [`routes`], [`catalog`],
+//! [`typescript`], [`socket`], [`commands`], [`registration`].
 
 pub(crate) mod admin;
 pub(crate) mod catalog;
@@ -9,5 +9,6 @@ pub(crate) mod commands;
 pub(crate) mod push;
 pub(crate) mod registration;
 pub(crate) mod routes;
+pub(crate) mod runs;
 pub(crate) mod socket;
 pub(crate) mod typescript;

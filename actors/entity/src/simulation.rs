@@ -9,7 +9,8 @@ use crate::call::protocol::Read;
 use crate::call::trace;
 use crate::error::{EntityError, panic_text};
 use crate::group::consensus::Consensus;
-use crate::group::operate::{backup, indexes, status};
+use crate::group::leader::INTERRUPTS;
+use crate::group::operate::{backup, indexes, keys, status};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
 use crate::store::jobs::{Queued, StoredJob};
@@ -104,6 +105,15 @@ impl<E: Entity> Client<E> {
         found.clone().downcast().unwrap_or_default()
     }
 
+    /// The runs of a key that have not ended, each as its name and what it waits for or why it fails.
+    pub async fn runs(&self, key: &str) -> Result<Vec<String>, EntityError> {
+        let runs = keys::runs(&self.entities.caller, Address::new(E::NAME, key.as_bytes())?, 0).await?;
+        Ok(runs
+            .into_iter()
+            .map(|it| format!("{}: {}", it.name, it.error.unwrap_or(it.waits_for.join(", "))))
+            .collect())
+    }
+
     /// The keys and states in a backup that is taken now, with the messages that a restore would still deliver.
     #[doc(hidden)]
     pub async fn backup(&self) -> Result<Vec<(String, serde_json::Value)>, EntityError> {
@@ -129,7 +139,9 @@ impl<E: Entity> Client<E> {
             if *row == address.state() {
                 found.push((address.key().to_owned(), crate::call::state::shown(value)));
             } else if let Some(job) = job
-                && let Some(action) = job.action().filter(|_| !job.is_timer())
+                && let Some(action) = job.action().filter(|action| {
+                    !job.is_timer() && !action.name.starts_with(crate::store::runs::EFFECT_PREFIX)
+                })
                 && let to = Address::new(&action.service, &action.key)?
                 && !rows.contains_key(&to.message_receipt(job.id()))
             {
@@ -272,9 +284,10 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
         for row in caller.read::<Vec<Blob>>(group, read).await? {
             if let Some(address) =
                 Address::of_row(&row).filter(|address| !row.starts_with(&address.timer("")))
+                && !is_waiting_run(&caller, group, row.clone()).await?
             {
                 return Ok(Some(format!(
-                    "a message or an effect of {} {:?} still waits",
+                    "a message, an effect or a run of {} {:?} still waits",
                     address.entity(),
                     address.key()
                 )));
@@ -282,6 +295,19 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
         }
     }
     Ok(None)
+}
+
+/// Such a run is like a timer.
+async fn is_waiting_run(
+    caller: &Arc<crate::call::caller::Caller>,
+    group: u16,
+    row: Blob,
+) -> Result<bool, EntityError> {
+    let Some(value) = caller.read::<Option<Blob>>(group, Read::Row(row)).await? else { return Ok(false) };
+    let job = StoredJob::parse(&value)?.job;
+    Ok(job.attempts() > 0
+        && job.error().is_none()
+        && job.due_ms().is_none_or(|ms| ms > caller.node.clock.wall_ms()))
 }
 
 type Step<E> = Rc<dyn Fn(Client<E>) -> Later<()>>;
@@ -494,9 +520,11 @@ fn run_with_faults<E: Registered, Checked: Entity>(
     // Small limits make copies and trimming frequent. Some nodes have several worker threads.
     knobs::shrink(seed.is_multiple_of(2).then_some(seed));
     ringwork_sim::workers::set(if seed % 5 == 4 { 2 } else { 1 }, seed);
+    INTERRUPTS.set(seed % 4 != 3);
     let report =
         run(plan, Simulated { host, rollout, step: Some(step), end, run: RefCell::default(), is_readable });
     ringwork_sim::workers::set(1, seed);
+    INTERRUPTS.set(false);
     knobs::shrink(None);
     report
 }

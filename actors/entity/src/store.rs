@@ -1,11 +1,13 @@
 //! What a Raft group keeps on disk, and which nodes should have it.
 //!
 //! Each module imports only from those before it: [`rows`], [`disk`], [`placement`], [`view`], [`jobs`],
-//! [`indexes`].
+//! [`indexes`],
+//! [`runs`].
 
 pub(crate) mod disk;
 pub(crate) mod indexes;
 pub(crate) mod jobs;
 pub(crate) mod placement;
 pub(crate) mod rows;
+pub(crate) mod runs;
 pub(crate) mod view;

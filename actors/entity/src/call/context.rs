@@ -3,12 +3,13 @@
 use crate::call::caller::Caller;
 use crate::call::client::Entities;
 use crate::call::encoding::check_nesting;
-use crate::call::entity::{Entity, TimerCall};
+use crate::call::entity::{Entity, RunCall, TimerCall};
 use crate::call::inner_calls::Origin;
 use crate::call::protocol::Call;
 use crate::error::EntityError;
 use crate::store::jobs::Beat;
 use crate::store::rows::KEY_BYTES_MAX;
+use crate::store::runs::{self, NAME_BYTES_MAX};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{Effect, Job, Outgoing, Starter};
 use ringwork_http::visitors::Visitor;
@@ -28,6 +29,11 @@ const PERIOD_MIN: Duration = Duration::from_millis(10);
 /// The shared values of one thread, by their types.
 pub(crate) type SharedValues = Rc<BTreeMap<TypeId, Rc<dyn Any>>>;
 
+pub(crate) fn shared_value<T: Any>(shared: &SharedValues) -> Rc<T> {
+    let value = shared.get(&TypeId::of::<T>()).and_then(|value| value.clone().downcast().ok());
+    value.unwrap_or_else(|| panic!("no {} is shared: register it with `.shared(|| …)`", type_name::<T>()))
+}
+
 /// When a job runs, apart from its time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schedule {
@@ -36,6 +42,10 @@ pub(crate) enum Schedule {
     Ordered,
     Strict,
     Repeating(Beat),
+    /// It starts a workflow of this entity.
+    Run(&'static str),
+    /// It only names a run.
+    CancelRun,
 }
 
 #[derive(Default)]
@@ -77,7 +87,7 @@ impl Context {
         Self { user: call.user.clone(), visitor, origin, caller: Some(caller.clone()), ..context }
     }
 
-    fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
+    pub(crate) fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
         Self {
             key: key.to_owned(),
             user: None,
@@ -125,8 +135,7 @@ impl Context {
 
     /// The shared value or the settings of this type. It panics if the program has registered none.
     pub fn shared<T: Any>(&self) -> Rc<T> {
-        let value = self.shared.get(&TypeId::of::<T>()).and_then(|value| value.clone().downcast().ok());
-        value.unwrap_or_else(|| panic!("no {} is shared: register it with `.shared(|| …)`", type_name::<T>()))
+        shared_value(&self.shared)
     }
 
     /// For an `async` method that waits for the reply of another key. That call stays done even if this one fails,
@@ -254,7 +263,23 @@ impl Context {
         self.add_job(name.and_then(|name| self.starter.timer(name, self.starter.id(), set)), schedule);
     }
 
-    /// Deletes the state, the collections and all timers of this key when the call ends.
+    /// Starts a run of a workflow when this call is committed. The call fails if the key has a run of this name.
+    pub fn run(&mut self, name: &str, call: RunCall) {
+        self.change_run(name, (call.effect)(name), Schedule::Run(call.entity));
+    }
+
+    /// Lets the waits of a run return `Cancelled` from now on, if there is one of this name. Its steps and calls go on,
+    /// so that it can undo what it did.
+    pub fn cancel_run(&mut self, name: &str) {
+        self.change_run(name, Outgoing::new("", name.as_bytes(), Some(""), &()), Schedule::CancelRun);
+    }
+
+    fn change_run(&mut self, name: &str, effect: Outgoing, schedule: Schedule) {
+        let wrong = || Outgoing::refused(format!("the name of a run has 1 to {NAME_BYTES_MAX} bytes"));
+        self.add_message(if (1..=NAME_BYTES_MAX).contains(&name.len()) { effect } else { wrong() }, schedule);
+    }
+
+    /// Deletes the state, the collections, the runs and all timers of this key when the call ends.
     /// The next call begins with the default.
     pub fn delete(&mut self) {
         self.effects.deletes = true;
@@ -306,6 +331,10 @@ impl Context {
                     )
                 }
                 (Some(timer), _) => format!("timer {timer} in {delay:?} {call}"),
+                (_, Schedule::Run(_)) => {
+                    format!("run {} {}", runs::name_of(job), &call[runs::EFFECT_PREFIX.len()..])
+                }
+                (_, Schedule::CancelRun) => format!("cancel_run {}", runs::name_of(job)),
                 _ if action.service.is_empty() => format!("start {call}"),
                 (_, Schedule::Strict) => format!("send_strict {receiver} {call}"),
                 (_, Schedule::Independent) => format!("send_unordered {receiver} {call}"),

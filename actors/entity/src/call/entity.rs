@@ -4,6 +4,7 @@ use crate::call::fields::storable;
 use crate::error::{EntityError, panic_text};
 use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
+use crate::store::runs::EFFECT_PREFIX;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
@@ -11,6 +12,7 @@ use ringwork_core::wire::WireError;
 use ringwork_http::front::problem::quoted;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const TERMS_MAX: usize = 100;
@@ -162,6 +164,13 @@ pub trait Message: Value {
     #[doc(hidden)]
     const TAKES_CONTEXT: bool = true;
 
+    /// Calls the method on a state and a context, for a test of a workflow; `None` if it awaits.
+    #[doc(hidden)]
+    fn apply(self, state: &mut dyn Any, context: &mut dyn Any) -> Option<Self::Reply> {
+        let _ = (state, context);
+        None
+    }
+
     /// Whether the reply is an `Err`.
     #[doc(hidden)]
     fn is_declined(reply: &Self::Reply) -> bool {
@@ -180,7 +189,7 @@ pub trait Target {
 }
 
 /// See [`Entity::to`].
-pub struct Recipient(String);
+pub struct Recipient(pub(crate) String);
 
 impl Target for Recipient {
     type Output<R> = Outgoing;
@@ -213,5 +222,26 @@ impl Target for OwnKey {
     fn take<M: Message>(self, message: M) -> TimerCall {
         // The timer's row has the key.
         TimerCall(Recipient("-".to_owned()).take(message))
+    }
+}
+
+/// The start of a workflow, as in `Self::later().fulfil(item)`.
+#[must_use = "pass it to `context.run`"]
+pub struct RunCall {
+    pub(crate) entity: &'static str,
+    /// It gets the name of the run.
+    pub(crate) effect: Box<dyn FnOnce(&str) -> Outgoing>,
+}
+
+impl RunCall {
+    #[doc(hidden)]
+    pub fn of<E: Entity>(workflow: &'static str, arguments: impl Value) -> Self {
+        let effect = move |run: &str| match crate::call::encoding::check_nesting(&arguments) {
+            Ok(()) => {
+                Outgoing::new("", run.as_bytes(), Some(&format!("{EFFECT_PREFIX}{workflow}")), &arguments)
+            }
+            Err(error) => Outgoing::refused(error.to_string()),
+        };
+        Self { entity: E::NAME, effect: Box::new(effect) }
     }
 }

@@ -4,6 +4,7 @@ use crate::call::collection::scope::{Access, Collected, Pass};
 use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
+use crate::call::flow::Workflow;
 use crate::call::protocol::{EVENTS, Guest};
 use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
@@ -17,7 +18,7 @@ use ringwork_core::module::entries::decode;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 
@@ -40,6 +41,11 @@ pub trait Handle: Message {
 
     /// Whether the reply is an `Err`.
     fn is_error(reply: &Self::Reply) -> bool;
+}
+
+/// See [`Message::apply`].
+pub fn apply<M: Handle>(message: M, state: &mut dyn Any, context: &mut dyn Any) -> Option<M::Reply> {
+    message.handle(state.downcast_mut()?, context.downcast_mut()?).now_or_never()
 }
 
 /// What `allow = …` says.
@@ -123,6 +129,7 @@ pub(crate) struct Kind {
     pub(crate) terms: Method,
     pub(crate) events: Method,
     pub(crate) presence: Option<TellPresence>,
+    pub(crate) workflows: &'static [Workflow],
     pub(crate) type_id: TypeId,
 }
 

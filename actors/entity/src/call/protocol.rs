@@ -195,6 +195,19 @@ pub(crate) enum Task {
     },
     /// `bool`: false if the leader lacks earlier reports of the session.
     Presence(PresenceReport),
+    /// The runs of a key for operators, each with its last so many awaits.
+    ShowRuns(Address, usize),
+    /// `bool`: whether the key has the run with this id.
+    ControlRun(Address, CallId, Control),
+}
+
+/// What an operator does to a run.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Control {
+    Retry,
+    Cancel,
+    /// It ends at once, and undoes nothing.
+    Drop,
 }
 
 impl Task {
@@ -205,10 +218,25 @@ impl Task {
         }
     }
 
+    /// Whether it needs [`crate::store::placement::APPLICATIONS_FEATURE`].
+    pub(crate) fn is_for_applications(&self) -> bool {
+        matches!(
+            self,
+            Self::Visit(..)
+                | Self::Changes { .. }
+                | Self::Presence(_)
+                | Self::ShowRuns(..)
+                | Self::ControlRun(..)
+                | Self::Call(Call { identity: Identity::Awaited(_), .. })
+        )
+    }
+
     pub(crate) fn writes(&self) -> bool {
         match self {
             Self::Call(call) | Self::Visit(call, _) => !matches!(call.identity, Identity::Read),
-            other => !matches!(other, Self::Read(_) | Self::Copy(_) | Self::Changes { .. }),
+            other => {
+                !matches!(other, Self::Read(_) | Self::Copy(_) | Self::Changes { .. } | Self::ShowRuns(..))
+            }
         }
     }
 }
@@ -360,6 +388,8 @@ pub(crate) enum Identity {
     /// A message of a module that merges. The time in its id may be long ago.
     Foreign(CallId),
     Timer(Box<Job>),
+    /// The call of a run. It is like a message, but its receipt keeps the reply, also an `Err`.
+    Awaited(CallId),
 }
 
 /// Events as JSON. Their ids follow `after` without a gap.

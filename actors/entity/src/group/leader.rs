@@ -8,6 +8,7 @@ mod collections;
 mod events;
 mod expiring;
 mod feed;
+mod flows;
 mod guests;
 mod indexes;
 mod jobs;
@@ -15,6 +16,8 @@ mod pending;
 mod presence;
 mod queues;
 mod receipts;
+pub(crate) mod run_status;
+mod runs;
 mod storing;
 mod survey;
 
@@ -30,11 +33,14 @@ use crate::store::disk::{GroupId, Table};
 use crate::store::rows::{self, Address};
 use bytes::Bytes;
 use calls::Invocation;
+#[cfg(feature = "simulation")]
+pub(crate) use flows::INTERRUPTS;
 pub(crate) use jobs::deliver;
 pub(crate) use pending::EntryRows;
 use pending::{Deferred, Pending};
 use ringwork_cluster::context::entity_hooks;
 use ringwork_core::ids::NodeId;
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
@@ -58,6 +64,8 @@ pub(crate) enum Completion {
     /// The pause of a key after a slow method.
     Pause(Address),
     Job(Address, Box<Job>, jobs::Attempted),
+    /// A run wants another turn.
+    Run(CallId),
 }
 
 /// Aborts its task when it is dropped.
@@ -90,6 +98,11 @@ pub(crate) struct Leader {
     locks: calls::Locks,
     receipts: receipts::Receipts,
     jobs: jobs::Jobs,
+    flows: flows::Flows,
+    /// If not, a write need not look for any.
+    may_have_runs: bool,
+    /// The next key whose stuck runs are tried with this leader's program.
+    stuck_from: Option<Bytes>,
     /// Of batches: each follows a message that has just succeeded.
     next_messages: VecDeque<Invocation>,
     indexes: indexes::Indexes,
@@ -128,9 +141,12 @@ impl Leader {
         let mut leader = Self {
             receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
             restore: pending.stored.read(&[rows::RESTORE])?,
+            may_have_runs: !pending.stored.keys(&KeyRange::prefix(&[rows::RUNS]), 1)?.is_empty(),
             pending,
             locks: Default::default(),
             jobs: jobs::Jobs::new(),
+            flows: Default::default(),
+            stuck_from: Some(Bytes::from_static(&[rows::STUCK])),
             next_messages: VecDeque::new(),
             indexes: Default::default(),
             garbage_from: Some(Bytes::from_static(&[rows::GARBAGE])),
@@ -191,7 +207,10 @@ impl Leader {
             self.open_indexes(&|_| false).inspect_err(|_| self.upgrade = before)?;
         }
         if !self.is_restoring() {
-            self.sweep_garbage().and(self.build_indexes(now)).and(self.tell_presence(now))?;
+            self.sweep_garbage()
+                .and(self.build_indexes(now))
+                .and(self.tell_presence(now))
+                .and(self.wake_stuck_runs())?;
         }
         self.step_at =
             now + if self.has_steps() || self.upgrade.is_err() { STEP_PAUSE } else { IDLE_STEP_PAUSE };
@@ -204,7 +223,7 @@ impl Leader {
     }
 
     pub(crate) fn is_drained(&self) -> bool {
-        self.pending.is_empty() && !self.is_busy()
+        self.pending.is_empty() && !self.is_busy() && !self.flows.has_young_attempts(self.now())
     }
 
     pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
@@ -227,6 +246,14 @@ impl Leader {
             Task::Presence(report) => {
                 self.step_at = Moment::default();
                 return reply.send(encoded(&self.sessions.take(report, self.now())));
+            }
+            Task::ShowRuns(address, awaits) => {
+                let shown = self.show_runs(&address, awaits).map_err(Fault::Error);
+                return self.pending.reply(reply, shown.and_then(|runs| encoded(&runs)));
+            }
+            Task::ControlRun(address, id, control) => {
+                let found = self.control_run(&address, id, control).map_err(Fault::Error);
+                return self.pending.reply(reply, found.and_then(|found| encoded(&found)));
             }
             Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
             Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
@@ -267,6 +294,7 @@ impl Leader {
         match completion {
             Completion::Method(address, outcome) => self.unlock(&address, outcome.map_err(Fault::Error)),
             Completion::InnerCall(address, rows, reply) => self.record_inner_call(&address, rows, reply),
+            Completion::Run(id) => self.flows.wake(id),
             Completion::Pause(address) => self.end_pause(&address),
             Completion::Job(address, job, result) => self.end_job(address, *job, result),
         }
@@ -294,6 +322,8 @@ impl Leader {
             self.survey(now);
         }
 
+        self.give_turns(replica.is_passing_on());
+
         // A job that has just met the damage must not count as a failed attempt.
         if self.pending.stored.is_damaged() { Ok(()) } else { self.pending.advance(replica) }
     }
@@ -308,6 +338,7 @@ impl Leader {
                     Some(&(rows::AT_ONCE | rows::DUE)) => has_new_jobs |= self.jobs.note_due(row),
                     Some(&rows::NEWEST_EVENT) => self.wake_followers(row),
                     Some(&rows::QUEUED) => self.survey.note_queue(),
+                    Some(&rows::STUCK) => self.survey.note_stuck_runs(),
                     Some(&rows::GARBAGE) => self.note_garbage(row),
                     _ => {}
                 }
@@ -316,11 +347,12 @@ impl Leader {
                 match deferred {
                     Deferred::Read(read, reply) => self.read(read, reply, replica),
                     Deferred::Begin(address) => self.begin(address),
+                    Deferred::Run(commit) => self.end_commit(commit),
                     Deferred::Scan(shared) => self.end_scan(&shared),
                 }
             }
         }
-        has_new_jobs || self.pending.can_propose() || !self.next_messages.is_empty()
+        has_new_jobs || self.pending.can_propose() || !self.next_messages.is_empty() || self.has_turns()
     }
 
     fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {

@@ -39,6 +39,8 @@ pub(crate) struct Summary {
     pub(crate) at_risk: usize,
     /// Their rows here are damaged.
     pub(crate) damaged: usize,
+    /// In the groups that it leads.
+    pub(crate) stuck_runs: usize,
 }
 
 /// Detects that a disk was rolled back: see [`Progress`].
@@ -121,6 +123,8 @@ pub(crate) struct Counters {
     pub(crate) leaderships: AtomicU64,
     pub(crate) messages: AtomicU64,
     pub(crate) replaced: AtomicU64,
+    pub(crate) runs_ended: AtomicU64,
+    pub(crate) run_failures: AtomicU64,
 }
 
 impl NodeState {

@@ -440,6 +440,7 @@ impl GroupWorker {
                 continue;
             };
             summary.replicas += 1;
+            summary.stuck_runs += group.leader.as_ref().map_or(0, Leader::stuck_runs);
             summary.led += usize::from(group.leader.is_some());
             summary.passable +=
                 usize::from(replica.could_pass_on(self.round_input.of(&group.intended, group.rows.as_ref())));

@@ -10,7 +10,7 @@ use crate::group::operate::backup;
 use crate::group::operate::indexes::{self, EntityIndex};
 use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::{self, EntityGroup, RecoveredGroup};
-use crate::store::rows::{Address, KEY_BYTES_MAX};
+use crate::store::rows::{Address, KEY_BYTES_MAX, STATE};
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -129,7 +129,7 @@ pub(crate) fn describe(api: &mut Api) {
         .needs("key", key(), "The key")
         .takes::<SetOrder>()
         .answers::<Value>(200);
-    api.route(&format!("POST {DELETE_KEY}"), "Deletes the state and the timers of a key")
+    api.route(&format!("POST {DELETE_KEY}"), "Deletes the state, the runs and the timers of a key")
         .needs("entity", entity(), "Its name")
         .needs("key", key(), "The key")
         .answers::<Value>(200);
@@ -167,7 +167,7 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
 }
 
 /// The name under which an entity is stored. The program need not have it if it has keys.
-async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a str, Problem> {
+pub(super) async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a str, Problem> {
     let name = query.get("entity").unwrap_or_default();
     let NodeState { entities, caller, .. } = &*consensus.local;
     if let Some(kind) = entities.values().find(|kind| [kind.name, kind.present_name].contains(&name)) {
@@ -176,7 +176,9 @@ async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a st
 
     let stored = name.strip_prefix(HIDDEN).unwrap_or(name);
     let may_have_keys = is_service_name(stored) && !entities.contains_key(stored) && !consensus.is_unused();
-    if may_have_keys && !keys::list(caller, stored, "", None, 1).await.map_err(of_a_read)?.keys.is_empty() {
+    if may_have_keys
+        && !keys::list(caller, STATE, stored, "", None, 1).await.map_err(of_a_read)?.keys.is_empty()
+    {
         return Ok(stored);
     }
     let known = Vec::from_iter(entities.values().map(|kind| kind.present_name)).join(", ");
@@ -189,9 +191,9 @@ async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Addr
     Ok(Address::new(entity_in(&query, consensus).await?, query.get("key").unwrap_or_default().as_bytes())?)
 }
 
-pub(crate) fn is_reversed(query: &Query) -> Result<bool, Problem> {
-    let given = query.get("reverse").map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
-    given.map_err(|_| Problem::bad_request("bad-parameter", "reverse is true or false"))
+pub(crate) fn flag(query: &Query, name: &str) -> Result<bool, Problem> {
+    let given = query.get(name).map_or(Ok(false), |text| text.to_ascii_lowercase().parse());
+    given.map_err(|_| Problem::bad_request("bad-parameter", format!("{name} is true or false")))
 }
 
 pub(crate) fn of_a_read(error: EntityError) -> Problem {
@@ -209,7 +211,7 @@ async fn list_keys(state: Data<AppState>, request: HttpRequest) -> Result<Json<E
     if consensus.is_unused() {
         return Ok(Json(EntityKeys::default()));
     }
-    keys::list(&consensus.local.caller, entity, prefix, after, most).await.map(Json).map_err(of_a_read)
+    keys::list(&consensus.local.caller, STATE, entity, prefix, after, most).await.map(Json).map_err(of_a_read)
 }
 
 async fn show_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityKey>, Problem> {
@@ -235,7 +237,7 @@ async fn list_elements(state: Data<AppState>, request: HttpRequest) -> Result<Js
     let wanted = WantedElements {
         field: query.get("field").unwrap_or_default().to_owned(),
         after: query.get("after").map(cursor).transpose()?.map(Into::into),
-        is_reversed: is_reversed(&query)?,
+        is_reversed: flag(&query, "reverse")?,
         most: query.number("limit", 1, KEYS_MAX as u64)?.map_or(KEYS_MAX, |limit| limit as usize),
     };
 

@@ -1,5 +1,7 @@
 //! The command `entities`.
 
+mod runs;
+
 use crate::call::inspect::ElementPage;
 use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
@@ -30,8 +32,20 @@ enum Command {
     Status(NodeArguments),
     /// Lists the keys of an entity
     Keys(KeysArguments),
-    /// Shows the state, the timers and the collections of a key
+    /// Shows the state, the timers, the collections and the runs of a key
     Show(ShowArguments),
+    /// Lists the runs of workflows, and what they wait for
+    Runs(runs::ListArguments),
+    /// Tries a failing or stuck run again now
+    Retry(runs::RunArguments),
+    /// Cancels a run: its waits end, and it can undo what it did
+    Cancel {
+        #[command(flatten)]
+        run: runs::RunArguments,
+        /// End it at once, without undoing anything.
+        #[arg(long)]
+        force: bool,
+    },
     /// Lists the keys with the largest collections
     Largest(NodeArguments),
     /// Builds the indexes of an entity again. Their queries are refused meanwhile
@@ -48,7 +62,7 @@ enum Command {
         /// The new state as JSON, or @FILE, or @- for standard input.
         state: String,
     },
-    /// Deletes the state and the timers of a key, also of an entity that the program does not have
+    /// Deletes the state, the runs and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
     /// Writes the client for browsers, client.js and client.d.ts. It needs no node
     Typescript {
@@ -127,6 +141,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
         Command::Typescript { directory } => crate::service::typescript::write(&directory, output),
+        Command::Runs(arguments) => runs::list(arguments, output).await,
+        Command::Retry(run) => runs::retry(run, output).await,
+        Command::Cancel { run, force } => runs::cancel(run, force, output).await,
         Command::Largest(node) => largest(node, output).await,
         Command::Reindex { entity, node } => {
             let path = admin::REINDEX.to_owned() + &query_string(&[("entity", entity)]);
@@ -140,9 +157,11 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
             if node.json {
                 return write_line(output, &json_line(&shown));
             }
-            let mut fields = shown.as_object().into_iter().flatten();
-            fields
-                .try_for_each(|(name, value)| write_line(output, &format!("{name:<13} {}", json_line(value))))
+
+            for (name, value) in shown.as_object().into_iter().flatten().filter(|(name, _)| *name != "runs") {
+                write_line(output, &format!("{name:<13} {}", json_line(value)))?;
+            }
+            shown.get("runs").map_or(Ok(()), |all| runs::show(understood(all.clone())?, output))
         }
     }
 }

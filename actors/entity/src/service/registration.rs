@@ -8,6 +8,7 @@ use crate::service::admin;
 use crate::service::catalog::OpenEntity;
 use crate::service::commands;
 use crate::service::routes::{self, Registered};
+use crate::service::runs;
 use crate::service::socket;
 use actix_web::web::ServiceConfig;
 use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
@@ -40,6 +41,7 @@ impl HostEntities for NodeBuilder {
             terms,
             events: Method::events(&E::EVENTS.0),
             presence: E::PRESENCE,
+            workflows: E::WORKFLOWS,
             type_id: TypeId::of::<E>(),
         };
         with_kind(self, kind)
@@ -71,7 +73,7 @@ fn with_operations(modules: Modules) -> Modules {
     if modules.has_command("entities") {
         return modules;
     }
-    modules.routes(admin::routes).named_command(
+    modules.routes(admin::routes).routes(runs::routes).named_command(
         "entities",
         "Shows entities and their groups, and repairs keys",
         commands::run,

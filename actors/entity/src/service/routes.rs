@@ -6,6 +6,7 @@ mod query;
 use crate::call::client::{Entities, Key, WITHIN_MAX};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Target};
+use crate::call::flow::Workflow;
 use crate::call::method::{Allow, Handle, Method, TellPresence};
 use crate::error::EntityError;
 use crate::service::admin;
@@ -57,6 +58,9 @@ pub trait Registered: Entity {
     /// For its method with `#[presence]`.
     #[doc(hidden)]
     const PRESENCE: Option<TellPresence> = None;
+    /// Its functions with `#[workflow]`.
+    #[doc(hidden)]
+    const WORKFLOWS: &'static [Workflow] = &[];
 }
 
 /// A method with a route.
@@ -359,6 +363,7 @@ async fn call<M: Routed>(
 /// Adds the routes of an entity to `/openapi.json`.
 pub fn describe<E: Registered>(api: &mut Api) {
     admin::describe(api);
+    crate::service::runs::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     E::INDEX_ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     if E::HAS_EVENTS_ROUTE {

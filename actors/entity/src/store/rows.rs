@@ -42,6 +42,9 @@ pub(crate) const ELEMENT: u8 = b'r';
 pub(crate) const STATE: u8 = b's';
 /// The inverted size of a key with collections, and the row of its state.
 pub(crate) const SIZE: u8 = b'u';
+/// A key with runs that wait for an operator or another program. The value is their number.
+pub(crate) const STUCK: u8 = b'v';
+pub(crate) const RUNS: u8 = b'w';
 /// A time, and the row that expires then.
 pub(crate) const EXPIRY: u8 = b'x';
 /// A backup stops before this kind.
@@ -50,7 +53,8 @@ pub(crate) const CALL_RECEIPT: u8 = b'z';
 pub(crate) const DERIVED: u8 = b'~';
 
 /// The kinds in backups that need [`super::placement::COLLECTIONS_FEATURE`].
-pub(crate) const LATER_KINDS: [u8; 7] = [GARBAGE, COLLECTIONS, QUEUE, PRESENT, QUEUED, ELEMENT, SIZE];
+pub(crate) const LATER_KINDS: [u8; 9] =
+    [GARBAGE, COLLECTIONS, QUEUE, PRESENT, QUEUED, ELEMENT, SIZE, STUCK, RUNS];
 
 const TIME_BYTES: usize = 8;
 const ID_BYTES: usize = 16;
@@ -87,7 +91,7 @@ impl Address {
             _ => row,
         };
         let address = match row.split_first()? {
-            (&(STATE | NEWEST_EVENT | COLLECTIONS), rest) => rest,
+            (&(STATE | NEWEST_EVENT | COLLECTIONS | STUCK | RUNS), rest) => rest,
             (&MESSAGE_RECEIPT, rest) => rest.get(ID_BYTES..)?,
             (&(EVENT | JOB | NAMED_RECEIPT | GARBAGE | QUEUE | PRESENT | QUEUED | ELEMENT), rest) => {
                 let (length, rest) = rest.split_first_chunk()?;
@@ -126,6 +130,14 @@ impl Address {
 
     pub(crate) fn state(&self) -> Bytes {
         join(&[&[STATE], &self.0])
+    }
+
+    pub(crate) fn runs(&self) -> Bytes {
+        join(&[&[RUNS], &self.0])
+    }
+
+    pub(crate) fn stuck(&self) -> Bytes {
+        join(&[&[STUCK], &self.0])
     }
 
     pub(crate) fn newest_event(&self) -> Bytes {
@@ -219,7 +231,12 @@ pub(crate) fn id_of(receipt: &[u8]) -> Option<CallId> {
 
 /// How the states of an entity begin whose keys have this prefix.
 pub(crate) fn states(entity: &str, prefix: &str) -> Bytes {
-    join(&[&[STATE], entity.as_bytes(), &[0], prefix.as_bytes()])
+    of_keys(STATE, entity, prefix)
+}
+
+/// The same for any kind that has one row for a key.
+pub(crate) fn of_keys(kind: u8, entity: &str, prefix: &str) -> Bytes {
+    join(&[&[kind], entity.as_bytes(), &[0], prefix.as_bytes()])
 }
 
 /// The states of the entities whose names follow this one.
@@ -239,7 +256,8 @@ pub(crate) fn timed(row: &[u8]) -> Option<(u64, &[u8])> {
 
 /// The rows by which a job is found.
 pub(crate) fn indexes_of(row: &[u8], job: &Job) -> impl Iterator<Item = Bytes> + use<> {
-    let kind = if job.is_timer() || job.error().is_some() { DUE } else { AT_ONCE };
+    // Only a run that waits has had an attempt without an error.
+    let kind = if job.is_timer() || job.error().is_some() || job.attempts() > 0 { DUE } else { AT_ONCE };
     let due = job.due_ms().map(|due_ms| at_time(kind, due_ms, row));
     due.into_iter().chain(job.error().map(|_| join(&[&[FAILING], row])))
 }
@@ -269,6 +287,8 @@ mod tests {
             address.element(1, b"k"),
             address.garbage(1),
             address.size(9),
+            address.runs(),
+            address.stuck(),
             address.present("ann"),
             address.queue("a", b"b"),
             queued(&address.queue("a", b"b"), 3),

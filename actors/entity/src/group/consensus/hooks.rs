@@ -226,7 +226,13 @@ impl Health for Consensus {
         found
             .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).map(|why| (true, why)))
-            .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
+            .chain(
+                self.strangers()
+                    .into_iter()
+                    .chain(self.unusable_state())
+                    .chain(self.stuck_runs())
+                    .map(|why| (false, why)),
+            )
             .collect()
     }
 
@@ -255,6 +261,11 @@ impl Health for Consensus {
                 "Led groups that lack a voter, and cannot lose another.",
                 total(|it| it.at_risk),
             ),
+            (
+                "runs_stuck",
+                "Runs in led groups that wait for an operator or another program.",
+                total(|it| it.stuck_runs),
+            ),
             ("groups_damaged", "Groups whose rows here are damaged.", total(|it| it.damaged)),
             (
                 "groups_differing",
@@ -272,6 +283,12 @@ impl Health for Consensus {
                 "failures",
                 "Those that panicked, took too long, or could not read their state.",
                 &counters.failures,
+            ),
+            ("runs_ended", "Runs of workflows that have come to their end here.", &counters.runs_ended),
+            (
+                "run_failures",
+                "How often a run has paused after a failed attempt or a mistake.",
+                &counters.run_failures,
             ),
             ("leaderships", "Elections that this node has won.", &counters.leaderships),
             ("raft_messages", "Raft messages that this node has sent.", &counters.messages),
@@ -310,6 +327,12 @@ impl Consensus {
     fn stuck_build(&self) -> Option<String> {
         let (why, seen_at) = locked(&self.local.stuck_build).clone()?;
         (self.local.node.clock.moment() < seen_at + STUCK_BUILD_COUNTS_FOR).then_some(why)
+    }
+
+    fn stuck_runs(&self) -> Option<String> {
+        let count = self.local.total(|it| it.stuck_runs);
+        (count > 0)
+            .then(|| format!("{} stuck; see 'entities runs --stuck'", counted(count, "run is", "runs are")))
     }
 
     fn unusable_state(&self) -> Option<String> {

@@ -96,6 +96,7 @@ impl Leader {
                 self.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
                 self.sessions.look_again(self.now());
+                self.stuck_from = Some(Bytes::from_static(&[rows::STUCK]));
                 self.survey.look_again(self.now());
             }
             (RestoreStep::Write(rows), Some(false)) => {
@@ -106,6 +107,7 @@ impl Leader {
                     self.require_upgrade("the entities of this backup")?;
                 }
                 for (row, value) in rows {
+                    self.may_have_runs |= row.first() == Some(&rows::RUNS);
                     match *row {
                         [HORIZON, MESSAGE_RECEIPT] => {
                             self.receipts.raise_horizon(MESSAGE_RECEIPT, &value.0, &mut changes)

@@ -202,7 +202,9 @@ impl Leader {
         if self.is_restoring() {
             return Err(backup::unfinished_restore().into());
         }
-        if self.now() > deadline || self.holds_messages() && matches!(call.identity, Identity::Message(_)) {
+        if self.now() > deadline
+            || self.holds_messages() && matches!(call.identity, Identity::Message(_) | Identity::Awaited(_))
+        {
             return Err(Fault::Busy);
         }
         self.receipt(call)

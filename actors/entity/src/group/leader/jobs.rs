@@ -8,10 +8,11 @@ use super::calls::Invocation;
 use super::queues::deliver_batch;
 use super::{Background, Completion, Leader};
 use crate::call::caller::Caller;
-use crate::call::protocol::{Call, Delivered, Fault, Identity, ReplyTo, Task};
+use crate::call::protocol::{Call, Control, Delivered, Fault, Identity, ReplyTo, Task};
 use crate::error::EntityError;
 use crate::store::jobs::{Beat, StoredJob};
 use crate::store::rows::{self, Address, DUE, join};
+use crate::store::runs::workflow_of;
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::outbox::attempt;
@@ -70,6 +71,7 @@ struct Skipped {
     last: Bytes,
     /// Those of the first job.
     accounts: Accounts,
+    is_run: bool,
 }
 
 pub(super) struct Jobs {
@@ -79,6 +81,8 @@ pub(super) struct Jobs {
     is_later_first: bool,
     rescan_ms: Option<u64>,
     shares: Shares,
+    /// A step can take minutes, so runs have places of their own.
+    pub(super) run_shares: Shares,
     running: BTreeMap<CallId, Running>,
     /// By account, and by the kind of the index.
     skipped: BTreeMap<(Account, u8), Skipped>,
@@ -94,13 +98,15 @@ impl Jobs {
     pub(super) fn new() -> Self {
         let (at_once, later, is_later_first, rescan_ms) = Default::default();
         let (running, skipped, may_resume, has_more, held) = Default::default();
-        let shares = Shares::new(16 * knobs::bound("running jobs of a group", RUNNING_MAX / 16));
+        let [shares, run_shares] =
+            [16 * knobs::bound("running jobs of a group", RUNNING_MAX / 16); 2].map(Shares::new);
         Self {
             at_once,
             later,
             is_later_first,
             rescan_ms,
             shares,
+            run_shares,
             running,
             skipped,
             may_resume,
@@ -125,14 +131,20 @@ impl Jobs {
         indexes.into_iter().filter_map(of_index).collect()
     }
 
-    fn skip(&mut self, account: Account, index: &Bytes, accounts: Accounts) {
-        let new = || Skipped { first: index.clone(), last: index.clone(), accounts };
+    fn skip(&mut self, account: Account, index: &Bytes, accounts: Accounts, is_run: bool) {
+        let new = || Skipped { first: index.clone(), last: index.clone(), accounts, is_run };
         let skipped = self.skipped.entry((account, index[0])).or_insert_with(new);
         if *index < skipped.first {
             (skipped.first, skipped.accounts) = (index.clone(), accounts);
         } else if *index > skipped.last {
             skipped.last = index.clone();
         }
+    }
+
+    pub(super) fn end_run(&mut self, accounts: &Accounts) {
+        self.run_shares.give_back(accounts, None);
+        self.may_resume = !self.skipped.is_empty();
+        self.has_more |= self.may_resume;
     }
 
     pub(super) fn are_running(&self) -> bool {
@@ -173,7 +185,7 @@ pub(super) fn counted(job: Job) -> Job {
 }
 
 /// Moves the next attempt, and keeps the count. A renewal does that, but adds the time of a claim.
-fn due_at(job: Job, due_ms: u64) -> Job {
+pub(super) fn due_at(job: Job, due_ms: u64) -> Job {
     let job = job.renewed(0);
     let claim_ms = job.due_ms().unwrap_or(0);
     job.renewed(due_ms.saturating_sub(claim_ms))
@@ -251,6 +263,11 @@ impl Leader {
         if let Some(before) =
             self.stored_job(&address.job(&job))?.filter(|before| before.job.id() == job.id())
         {
+            if workflow_of(&before.job).is_some() {
+                let control = if job.action().is_some() { Control::Retry } else { Control::Drop };
+                return self.control_run(address, job.id(), control).map(drop);
+            }
+
             // A repeating timer that fails waits no longer than for its next beat.
             let next_ms = before.beat.map(|beat| beat.pass(self.now_ms() + FAILED_BEAT_PAUSE_MS).1.due_ms);
             let is_earlier =
@@ -325,9 +342,9 @@ impl Leader {
             return;
         }
 
-        let Jobs { skipped, shares, .. } = &self.jobs;
-        let ready =
-            skipped.iter().filter(|((account, _), it)| shares.obstacle(&it.accounts) != Some(*account));
+        let Jobs { skipped, shares, run_shares, .. } = &self.jobs;
+        let obstacle = |it: &Skipped| if it.is_run { run_shares } else { shares }.obstacle(&it.accounts);
+        let ready = skipped.iter().filter(|((account, _), it)| obstacle(it) != Some(*account));
         // The oldest job first, whichever account it has.
         let mut ready = Vec::from_iter(ready.map(|(of, it)| (it.first.slice(1..), *of)));
         ready.sort_unstable();
@@ -346,7 +363,8 @@ impl Leader {
     }
 
     fn resume(&mut self, account: Account, kind: u8, until: Moment) -> Result<(), EntityError> {
-        let Some(Skipped { mut first, last, accounts }) = self.jobs.skipped.remove(&(account, kind)) else {
+        let Some(Skipped { mut first, last, accounts, is_run }) = self.jobs.skipped.remove(&(account, kind))
+        else {
             return Ok(());
         };
 
@@ -372,7 +390,7 @@ impl Leader {
             }
         }
 
-        self.jobs.skipped.insert((account, kind), Skipped { first, last, accounts });
+        self.jobs.skipped.insert((account, kind), Skipped { first, last, accounts, is_run });
         (self.jobs.may_resume, self.jobs.has_more) = (true, true);
         Ok(())
     }
@@ -390,15 +408,24 @@ impl Leader {
             Err(error) => return self.rescan_later(&error),
         };
 
-        let accounts = Accounts::of(address.entity(), job.name(), job.action());
+        let is_run = workflow_of(&job).is_some();
+        let accounts = if is_run {
+            super::flows::accounts_of(&address, &job)
+        } else {
+            Accounts::of(address.entity(), job.name(), job.action())
+        };
         if only.is_none_or(|account| accounts.has(account))
-            && let Err(account) = self.start_job(address, job, accounts)
+            && let Err(account) = if is_run {
+                self.begin_run(address, job, accounts)
+            } else {
+                self.start_job(address, job, accounts)
+            }
         {
-            self.jobs.skip(account, index, accounts);
+            self.jobs.skip(account, index, accounts, is_run);
         }
     }
 
-    fn rescan_later(&mut self, error: &EntityError) {
+    pub(super) fn rescan_later(&mut self, error: &EntityError) {
         tracing::error!(group = self.group, %error, "cannot read a job of entities");
         self.jobs.rescan_ms = self.jobs.rescan_ms.or(Some(self.now_ms() + RESCAN_AFTER_MS));
     }

@@ -34,6 +34,7 @@ pub(super) enum Deferred {
     /// Begins the `async` method that has locked this key.
     Begin(Address),
     Scan(Arc<SharedScan>),
+    Run(super::flows::Commit),
 }
 
 /// What becomes one entry.

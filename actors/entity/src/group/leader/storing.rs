@@ -45,12 +45,13 @@ impl Leader {
                 self.list_collections(address, state.as_deref().unwrap_or_default(), created, &mut changes)?;
             }
             self.put_terms(address, terms, &mut changes)?;
+            self.tell_runs(address, effects.deletes, &mut changes)?;
             changes.insert(address.state(), state.map(Bytes::from));
         }
 
         if effects.deletes {
             self.remove_timers(address, &mut changes)?;
-            effects.jobs.retain(|(job, _)| !job.is_timer());
+            effects.jobs.retain(|(job, schedule)| !job.is_timer() && !matches!(schedule, Schedule::Run(_)));
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
             // Before the jobs of the method, which may replace or cancel it.
             self.put_job(address, &self.repeated(job, beat)?, Some(beat), &mut changes)?;
@@ -104,6 +105,8 @@ impl Leader {
 
         let is_for_entity = receiver.is_some_and(|receiver| self.local.entities.contains_key(receiver));
         match schedule {
+            Schedule::Run(entity) => self.add_run(address, entity, &job, changes),
+            Schedule::CancelRun => self.cancel_run(address, &crate::store::runs::name_of(&job), changes),
             Schedule::Strict if !is_for_entity => {
                 Err(EntityError::Failed("only messages to entities have an order: use `send`".to_owned()))
             }

@@ -12,8 +12,8 @@ use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
@@ -27,6 +27,8 @@ pub(super) struct Survey {
     had_backlog: bool,
     /// No message has waited behind another one since the last survey began.
     has_no_queues: Arc<AtomicBool>,
+    stuck_runs: Arc<AtomicUsize>,
+    has_counted_runs: bool,
 }
 
 impl Survey {
@@ -36,12 +38,20 @@ impl Survey {
         self.note_queue();
     }
 
+    pub(super) fn note_stuck_runs(&mut self) {
+        self.has_counted_runs = false;
+    }
+
     pub(super) fn note_queue(&self) {
         self.has_no_queues.store(false, Relaxed);
     }
 }
 
 impl Leader {
+    pub(crate) fn stuck_runs(&self) -> usize {
+        self.survey.stuck_runs.load(Relaxed)
+    }
+
     /// It reads nothing while all is well.
     pub(super) fn survey(&mut self, now: Moment) {
         if now < self.survey.next_at {
@@ -56,7 +66,9 @@ impl Leader {
         let seeks_names = !self.survey.has_seen_names || locked(&self.local.strangers).contains_key(&group);
         let has_no_queues = self.survey.has_no_queues.clone();
         let counts_queues = !has_no_queues.swap(true, Relaxed);
-        if !counts && !counts_queues && !seeks_names {
+        let stuck_runs =
+            (!self.survey.has_counted_runs || self.stuck_runs() > 0).then(|| self.survey.stuck_runs.clone());
+        if !counts && !counts_queues && !seeks_names && stuck_runs.is_none() {
             return;
         }
 
@@ -69,11 +81,18 @@ impl Leader {
                 }
                 local.node.note_backlog("entities", group, backlog);
             }
+            if let Some(shown) = stuck_runs
+                && let Ok(count) = count_stuck_runs(&rows)
+            {
+                shown.store(count, Relaxed);
+            }
             if seeks_names {
                 let _ = note_strangers(&local, group, &rows);
             }
         };
-        self.survey.has_seen_names |= self.local.node.spawner.on_pool(survey).is_ok();
+        if self.local.node.spawner.on_pool(survey).is_ok() {
+            (self.survey.has_seen_names, self.survey.has_counted_runs) = (true, true);
+        }
     }
 }
 
@@ -103,6 +122,15 @@ fn add_queues(rows: &Table, now_ms: u64, backlog: &mut Backlog) -> Result<bool, 
         queues < COUNTED_MAX
     })?;
     Ok(backlog.jobs > before || queues >= COUNTED_MAX)
+}
+
+fn count_stuck_runs(rows: &Table) -> Result<usize, StoreError> {
+    let mut count = 0;
+    rows.scan(&KeyRange::prefix(&[rows::STUCK]), |_, value| {
+        count += value.first().map_or(1, |runs| usize::from(*runs));
+        count < COUNTED_MAX as usize
+    })?;
+    Ok(count)
 }
 
 fn note_strangers(local: &NodeState, group: GroupId, rows: &Table) -> Result<(), StoreError> {

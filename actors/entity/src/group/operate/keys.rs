@@ -5,6 +5,7 @@ use crate::call::inspect::{self, ElementPage, WantedElements};
 use crate::call::method::ELEMENTS;
 use crate::call::protocol::{Call, Identity, Read, Task};
 use crate::error::EntityError;
+use crate::group::leader::run_status::RunStatus;
 use crate::store::disk::{GroupId, parse};
 use crate::store::rows::{self, Address, Collections};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -40,6 +41,10 @@ pub(crate) struct EntityKey {
     timers: Vec<String>,
     /// The fields of the type `Map` or `Log` that have rows.
     collections: Vec<KeyCollection>,
+    /// Those of workflows, with their last thousand awaits. Absent without any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(default)]
+    runs: Vec<RunStatus>,
 }
 
 /// A collection of a key.
@@ -68,15 +73,18 @@ impl EntityKey {
     }
 }
 
+/// The keys that have a row of this kind.
 pub(crate) async fn list(
     caller: &Arc<Caller>,
+    kind: u8,
     entity: &str,
     prefix: &str,
     after: Option<&str>,
     most: usize,
 ) -> Result<EntityKeys, EntityError> {
-    let from = Blob(after.map(|after| rows::states(entity, &format!("{after}\0"))).unwrap_or_default());
-    let prefix = Blob(rows::states(entity, prefix));
+    let from =
+        Blob(after.map(|after| rows::of_keys(kind, entity, &format!("{after}\0"))).unwrap_or_default());
+    let prefix = Blob(rows::of_keys(kind, entity, prefix));
     // Keys spread evenly. If one group has more than this, the page ends with its last one.
     let share = (4 * most / caller.groups().len() + 16).min(most + 1);
     let read =
@@ -115,7 +123,9 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
         bytes: it.bytes,
     });
 
+    let has_runs = caller.read::<Option<Blob>>(group, Read::Row(Blob(address.runs()))).await?.is_some();
     Ok(EntityKey {
+        runs: if has_runs { runs(caller, address.clone(), KEYS_MAX).await? } else { Vec::new() },
         collections: collections.collect(),
         group,
         leader: caller.known_leader(group).map(|node| caller.names(&[node])),
@@ -125,6 +135,14 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
         newest_event: newest.as_deref().map_or(Ok(0), parse)?,
         timers: timers.iter().map(|row| String::from_utf8_lossy(&row[name_at..]).into_owned()).collect(),
     })
+}
+
+pub(crate) async fn runs(
+    caller: &Arc<Caller>,
+    address: Address,
+    awaits: usize,
+) -> Result<Vec<RunStatus>, EntityError> {
+    caller.ask(caller.group_of(&address), Task::ShowRuns(address, awaits)).await
 }
 
 pub(crate) async fn elements(

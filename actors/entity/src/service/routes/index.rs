@@ -105,7 +105,7 @@ impl IndexRoute {
         let query = Query::parse_with_lists(request, &single, &["equal"])?;
         self.select(&query, &mut selection)?;
 
-        selection.is_reversed = admin::is_reversed(&query)?;
+        selection.is_reversed = admin::flag(&query, "reverse")?;
         selection.most =
             query.number("limit", 1, PAGE_ENTRIES_MAX as u64)?.map_or(PAGE_ENTRIES, |it| it as usize);
         selection.cursor = query.get("after").map(str::to_owned);

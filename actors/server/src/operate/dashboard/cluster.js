@@ -257,6 +257,7 @@ function healthOf(overview) {
   if (linked.some(({ state }) => state === "paused")) return [findings.some(([isProblem]) => isProblem) ? "bad" : "warn", "a link is paused"];
   if (findings.some(([isProblem]) => isProblem)) return ["bad", "a link is behind"];
   if (troubled) return ["warn", `${counted(disks(troubled), "disk")} ${troubled}`];
+  if (Object.values(reports).some((report) => report.entities?.some(([, found]) => found.includes("--stuck")))) return ["warn", "runs are stuck"];
   if (backlogsOf(overview).length) return ["warn", "jobs wait"];
   if (findings.some(([, text]) => text.includes("the definition"))) return ["warn", "definitions differ"];
   if (findings.length) return ["warn", "a link needs attention"];

@@ -1,0 +1,314 @@
+//! What a workflow can await. To resume a run, its function runs from the top, and recorded awaits return at once.
+//!
+//! Reading order: `host` (what a run needs of a node or a test), `journal` (its records), `awaits`, `execution`.
+
+mod awaits;
+pub(crate) mod execution;
+pub(crate) mod host;
+pub(crate) mod journal;
+
+use crate::call::collection::scope::Pass;
+use crate::call::context::shared_value;
+use crate::call::encoding::encode;
+use crate::call::entity::{Entity, Message, Recipient, Target, Value};
+use crate::call::state;
+use crate::store::runs::AwaitKind;
+use awaits::StepRules;
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join, join_all};
+use host::{KeyState, Outbound};
+use journal::{Claim, Journal};
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::entries::decode;
+use ringwork_core::wire::blob::Blob;
+use std::any::Any;
+use std::cell::Cell;
+use std::fmt::Display;
+use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// What a wait returns once its run is cancelled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the run is cancelled")]
+#[non_exhaustive]
+pub struct Cancelled;
+
+/// What a workflow returns.
+#[diagnostic::on_unimplemented(
+    message = "a workflow returns nothing, or `Result<(), Cancelled>`: store its result with `flow.call`"
+)]
+pub trait Ending {}
+
+impl Ending for () {}
+impl Ending for Result<(), Cancelled> {}
+
+/// The arguments of a workflow, with the call of its function.
+pub trait Start: Value {
+    /// Whose workflow it is.
+    type Entity: Entity;
+
+    /// Calls the function.
+    fn run(self, flow: &Flow<Self::Entity>) -> impl Future<Output: Ending>;
+}
+
+/// A workflow without its types.
+pub struct Workflow {
+    pub(crate) name: &'static str,
+    pub(crate) version: u32,
+    begin: fn(Rc<Journal>, Blob) -> LocalBoxFuture<'static, ()>,
+}
+
+impl Workflow {
+    /// The one with these arguments.
+    pub const fn of<S: Start>(name: &'static str, version: u32) -> Self {
+        let begin = |journal: Rc<Journal>, arguments: Blob| -> LocalBoxFuture<'static, ()> {
+            Box::pin(async move {
+                match decode::<S>(&arguments) {
+                    Ok(start) => drop(start.run(&Flow { journal, entity: PhantomData }).await),
+                    Err(why) => journal.stop(format!(
+                        "its arguments cannot be read: {why}. Keep their types, and make a new one an `Option`"
+                    )),
+                }
+            })
+        };
+        Self { name, version, begin }
+    }
+}
+
+/// Names an await within its run: a text, or in a loop a pair such as `("remind", number)`, which is `remind/3`.
+#[diagnostic::on_unimplemented(
+    message = "name an await with a text, or with a pair such as `(\"remind\", number)`"
+)]
+pub trait AwaitName {
+    /// The name under which the result is recorded.
+    fn into_await_name(self) -> String;
+}
+
+impl<T: AsRef<str> + ?Sized> AwaitName for &T {
+    fn into_await_name(self) -> String {
+        self.as_ref().to_owned()
+    }
+}
+
+impl AwaitName for String {
+    fn into_await_name(self) -> String {
+        self
+    }
+}
+
+impl<N: AwaitName, T: Display> AwaitName for (N, T) {
+    fn into_await_name(self) -> String {
+        format!("{}/{}", self.0.into_await_name(), self.1)
+    }
+}
+
+/// See [`Flow::at`].
+pub struct FlowKey(String);
+
+/// A call for [`Flow::call`] whose reply is an `R`.
+#[must_use = "pass it to `flow.call`"]
+pub struct FlowCall<R>(Result<Outbound, String>, PhantomData<R>);
+
+impl Target for FlowKey {
+    type Output<R> = FlowCall<R>;
+
+    fn take<M: Message>(self, message: M) -> FlowCall<M::Reply> {
+        let outbound = Recipient(self.0).take(message).into_action().map(|action| Outbound {
+            action,
+            writes: M::WRITES,
+            new_state: || Box::<<M::Entity as Entity>::State>::default(),
+            apply: |arguments, state, context| {
+                let reply = decode::<M>(arguments).ok()?.apply(state, context)?;
+                Some((encode(&reply).ok()?.into(), M::is_declined(&reply)))
+            },
+        });
+        FlowCall(outbound, PhantomData)
+    }
+}
+
+/// One run of a workflow of the entity `E`. Each await has a name of its own, under which its result is recorded.
+pub struct Flow<E> {
+    journal: Rc<Journal>,
+    entity: PhantomData<E>,
+}
+
+fn in_ms(time: Duration) -> u64 {
+    time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
+}
+
+fn recordable(value: &impl Value) -> Result<Blob, String> {
+    encode(value).map(Blob::from).map_err(|error| format!("its result cannot be recorded: {error}"))
+}
+
+impl<E: Entity> Flow<E> {
+    /// The key that the run belongs to.
+    pub fn key(&self) -> &str {
+        self.journal.host.key()
+    }
+
+    /// The version that the workflow had when this run began.
+    pub fn version(&self) -> u32 {
+        self.journal.run.borrow().first_version
+    }
+
+    /// When the run began, in milliseconds since 1970.
+    pub fn started_ms(&self) -> u64 {
+        self.journal.run.borrow().started_ms
+    }
+
+    /// As [`Context::shared`](crate::entities::Context::shared).
+    pub fn shared<T: Any>(&self) -> Rc<T> {
+        shared_value(&self.journal.host.shared())
+    }
+
+    /// The id that the step with this name gets, for another step that undoes it.
+    pub fn id_of(&self, step: impl AwaitName) -> CallId {
+        self.journal.id_of(&step.into_await_name())
+    }
+
+    /// Makes calls to a key, as in `flow.call("reserve", flow.at::<Stock>("tea").take(1))`.
+    pub fn at<O: Entity>(&self, key: impl AsRef<str>) -> O::Client<FlowKey> {
+        O::client(FlowKey(key.as_ref().to_owned()))
+    }
+
+    /// The same for the run's own key.
+    pub fn own(&self) -> E::Client<FlowKey> {
+        self.at::<E>(self.key())
+    }
+
+    fn claim(&self, name: impl AwaitName, kind: AwaitKind) -> Claim<'_> {
+        self.journal.claim(name.into_await_name(), kind)
+    }
+
+    /// Calls a method exactly once, and returns its reply, also an `Err`.
+    pub fn call<R: Value>(&self, name: impl AwaitName, call: FlowCall<R>) -> impl Future<Output = R> {
+        let claim = self.claim(name, AwaitKind::Call);
+        async move { claim.decoded(claim.call(call.0).await.unwrap_or_default()).await }
+    }
+
+    /// Works in the outside world, at least once. Each attempt gets the same id. An `Err` is tried again.
+    pub fn step<'a, T: Value>(
+        &'a self,
+        name: impl AwaitName,
+        work: impl AsyncFn(CallId) -> Result<T, String> + 'a,
+    ) -> FlowStep<'a, T, T> {
+        let (claim, rules) = (self.claim(name, AwaitKind::Step), Rc::<Cell<StepRules>>::default());
+        let chosen = rules.clone();
+        let running = async move {
+            let (claim, work) = (&claim, &work);
+            let attempt =
+                |id| async move { Ok(claim.or_stop(recordable(&work(id).await?)).await) }.boxed_local();
+            Ok(claim.decoded(claim.step(chosen.get(), &attempt).await?).await)
+        };
+        FlowStep { running: Box::pin(running), rules, output: Result::ok }
+    }
+
+    /// Waits for a time, which counts from when the run first comes here.
+    pub fn sleep(&self, name: impl AwaitName, time: Duration) -> impl Future<Output = Result<(), Cancelled>> {
+        let claim = self.claim(name, AwaitKind::Sleep);
+        async move { claim.wait(self.after(time), None).await.map(drop).ok_or(Cancelled) }
+    }
+
+    /// Waits until a time in milliseconds since 1970.
+    pub fn sleep_until(
+        &self,
+        name: impl AwaitName,
+        at_ms: u64,
+    ) -> impl Future<Output = Result<(), Cancelled>> {
+        let claim = self.claim(name, AwaitKind::Sleep);
+        async move { claim.wait(at_ms, None).await.map(drop).ok_or(Cancelled) }
+    }
+
+    /// Waits until the key's state meets a condition, and returns false after the deadline. It may miss a condition
+    /// that holds only briefly.
+    pub fn until(
+        &self,
+        name: impl AwaitName,
+        within: Duration,
+        holds: impl Fn(&E::State) -> bool,
+    ) -> impl Future<Output = Result<bool, Cancelled>> {
+        let claim = self.claim(name, AwaitKind::Until);
+        async move {
+            let ended = claim.wait(self.after(within), Some(&|| self.with_state(&holds))).await;
+            Ok(claim.decoded(ended.ok_or(Cancelled)?).await)
+        }
+    }
+
+    /// Records a value of the key's present state.
+    pub fn read<T: Value>(
+        &self,
+        name: impl AwaitName,
+        value: impl Fn(&E::State) -> T,
+    ) -> impl Future<Output = T> {
+        let claim = self.claim(name, AwaitKind::Read);
+        async move { claim.decoded(claim.read(&|| recordable(&self.with_state(&value)?)).await).await }
+    }
+
+    /// Awaits two things at once. Each can be an `async` block with several awaits.
+    pub async fn both<A: Future, B: Future>(&self, one: A, other: B) -> (A::Output, B::Output) {
+        join(one, other).await
+    }
+
+    /// Awaits many at once, and returns their results in the same order.
+    pub async fn all<F: Future>(&self, several: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+        join_all(several).await
+    }
+
+    fn after(&self, time: Duration) -> u64 {
+        self.journal.host.now_ms().saturating_add(in_ms(time))
+    }
+
+    fn with_state<T>(&self, read: impl FnOnce(&E::State) -> T) -> Result<T, String> {
+        let (stored, access) = match self.journal.host.state() {
+            KeyState::Stored(stored, access) => (stored, access),
+            KeyState::InMemory(state) => {
+                return Ok(read(state.borrow().downcast_ref().ok_or("no such state")?));
+            }
+        };
+
+        let pass = access.enter(Pass::Read);
+        let (entity, _) =
+            state::read::<E>(stored.as_deref(), self.key()).map_err(|error| error.to_string())?;
+        drop(pass);
+        match (catch_unwind(AssertUnwindSafe(|| read(&entity))), access.take_failure()) {
+            (_, Some(failure)) => Err(failure.to_string()),
+            (value, None) => Ok(value.unwrap_or_else(|panic| resume_unwind(panic))),
+        }
+    }
+}
+
+/// A step whose work returns a `T`, and whose await returns an `Output`.
+#[must_use = "a step runs when it is awaited"]
+pub struct FlowStep<'a, T, Output> {
+    running: LocalBoxFuture<'a, Result<T, String>>,
+    rules: Rc<Cell<StepRules>>,
+    output: fn(Result<T, String>) -> Option<Output>,
+}
+
+impl<'a, T, Output> FlowStep<'a, T, Output> {
+    /// Sets the time limit of an attempt: ten seconds by default, and up to ten minutes.
+    pub fn within(self, within: Duration) -> Self {
+        self.rules.update(|rules| StepRules { within: Some(within), ..rules });
+        self
+    }
+
+    /// Returns the last error after 1 to 32 failed attempts. The work may have been done all the same.
+    pub fn attempts(self, attempts: u32) -> FlowStep<'a, T, Result<T, String>> {
+        self.rules.update(|rules| StepRules { attempts: Some(attempts), ..rules });
+        FlowStep { running: self.running, rules: self.rules, output: Some }
+    }
+}
+
+impl<T, Output> Future for FlowStep<'_, T, Output> {
+    type Output = Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Output> {
+        let output = (self.output)(std::task::ready!(self.running.as_mut().poll(context)));
+        debug_assert!(output.is_some(), "only a step with `attempts` ends with an error");
+        output.map_or(Poll::Pending, Poll::Ready)
+    }
+}

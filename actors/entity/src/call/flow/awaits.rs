@@ -1,0 +1,218 @@
+//! The kinds of awaits, without their types.
+
+use super::host::{Attempt, Outbound};
+use super::journal::{Claim, Open};
+use super::recordable;
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::rows::Address;
+use crate::store::runs::Failure;
+use futures_util::future::LocalBoxFuture;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::{ATTEMPT_WITHIN, ATTEMPTS_MAX};
+use ringwork_core::wire::blob::Blob;
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+const STEP_WITHIN_MAX: Duration = Duration::from_secs(600);
+/// The pause after a failure doubles, as for other jobs.
+const PAUSE_MS_MIN: u64 = 1000;
+const PAUSE_MS_MAX: u64 = 3_600_000;
+/// While a key cannot be reached, the attempts of a call do not count beyond this, so its pauses stay short.
+const OUTAGE_ATTEMPTS_MAX: u32 = 4;
+const ERROR_BYTES_MAX: usize = 500;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct StepRules {
+    pub(super) within: Option<Duration>,
+    pub(super) attempts: Option<u32>,
+}
+
+type Condition<'a> = &'a dyn Fn() -> Result<bool, String>;
+
+/// The futures are boxed, so that no workflow compiles them again.
+impl Claim<'_> {
+    /// Asks `is_over` again when the time of the record has come, and when the key or the run has changed.
+    async fn block<T>(&self, is_over: impl Fn(bool) -> Option<T>) -> T {
+        poll_fn(|context| {
+            let is_due = self.entry().record.due_ms <= self.journal.host.now_ms();
+            let over = is_over(is_due);
+            self.progress()
+                .open
+                .insert(self.place, Open { blocked: over.is_none().then(|| context.waker().clone()) });
+            over.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Returns whether the condition holds; `None` if the run is cancelled.
+    pub(super) fn wait<'a>(
+        &'a self,
+        due_ms: u64,
+        holds: Option<Condition<'a>>,
+    ) -> LocalBoxFuture<'a, Option<Blob>> {
+        Box::pin(async move {
+            if let Some(recorded) = self.replay().await {
+                return recorded;
+            }
+            if self.entry().record.due_ms == 0 {
+                self.change(|record| record.due_ms = due_ms);
+            }
+
+            let ended = self.block(|is_due| match holds {
+                _ if self.journal.run.borrow().is_cancelled => Some(None),
+                None => is_due.then(|| Some(recordable(&()))),
+                Some(holds) => match holds() {
+                    Ok(false) if !is_due => None,
+                    found => Some(Some(found.and_then(|holds| recordable(&holds)))),
+                },
+            });
+            self.end(self.or_stop(ended.await.transpose()).await).await
+        })
+    }
+
+    pub(super) fn read<'a>(
+        &'a self,
+        value: &'a dyn Fn() -> Result<Blob, String>,
+    ) -> LocalBoxFuture<'a, Blob> {
+        Box::pin(async move {
+            match self.replay().await {
+                Some(recorded) => recorded.unwrap_or_default(),
+                None => self.end(Some(self.or_stop(value()).await)).await.unwrap_or_default(),
+            }
+        })
+    }
+
+    /// The failed attempts since an operator's last retry.
+    fn failures(&self) -> u32 {
+        let retries = self.journal.run.borrow().retries;
+        self.entry().record.failure.as_ref().filter(|it| it.retries == retries).map_or(0, |it| it.attempts)
+    }
+
+    fn note_failure(&self, mut error: String, attempts: u32) {
+        error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+        let failure = Failure { attempts, error, retries: self.journal.run.borrow().retries };
+        let pause_ms = if attempts < ATTEMPTS_MAX {
+            (PAUSE_MS_MIN << (attempts - 1)).min(PAUSE_MS_MAX)
+        } else {
+            u64::MAX
+        };
+
+        let due_ms = self.journal.host.now_ms().saturating_add(pause_ms);
+        self.change(|record| (record.failure, record.due_ms) = (Some(Box::new(failure)), due_ms));
+    }
+
+    /// What an attempt does can depend on earlier results, so those must not change any more.
+    async fn commit(&self) {
+        let needed = {
+            let mut progress = self.progress();
+            let is_dirty = !progress.changed.is_empty();
+            progress.wants_commit |= is_dirty;
+            progress.commits_asked + u64::from(progress.wants_commit)
+        };
+
+        poll_fn(|context| {
+            let mut progress = self.progress();
+            if progress.commits_ended >= needed || planted(Mutant::StepBeforeCommit) {
+                return Poll::Ready(());
+            }
+            progress.committing.insert(self.place, context.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Makes the next attempt when it is due.
+    async fn attempt<T>(&self, work: impl Future<Output = T>) -> T {
+        self.block(|is_due| (is_due || self.failures() == 0).then_some(())).await;
+        self.progress().attempts += 1;
+        let _turn = self.journal.turns.acquire().await;
+
+        // After a pause, another node may lead.
+        let has_paused = self.failures() > 0;
+        self.progress().wants_commit |= has_paused;
+        self.commit().await;
+        self.or_stop(Ok(())).await;
+
+        self.progress().attempts_begun += 1;
+        let result = work.await;
+        let mut progress = self.progress();
+        progress.attempts_begun -= 1;
+        progress.attempts -= 1;
+        result
+    }
+
+    pub(super) fn call(&self, call: Result<Outbound, String>) -> LocalBoxFuture<'_, Option<Blob>> {
+        Box::pin(async move {
+            if let Some(recorded) = self.replay().await {
+                return recorded;
+            }
+
+            let (mut call, host) = (self.or_stop(call).await, &self.journal.host);
+            if call.writes && self.entry().record.message.is_none() {
+                let address = Address::new(&call.action.service, &call.action.key);
+                self.or_stop(address.map_err(|error| error.to_string())).await;
+                self.require_room(call.action.body.len()).await;
+                self.change(|record| record.message = Some(Box::new((host.new_id(), call.action.clone()))));
+            }
+            let (id, action) = self.entry().record.message.as_deref().cloned().unzip();
+            call.action = action.unwrap_or(call.action);
+
+            loop {
+                match (self.attempt(host.call(&call, id)).await, self.failures() + 1) {
+                    (Ok(reply), _) => return self.end(Some(reply)).await,
+                    (Err(error @ (EntityError::Refused(_) | EntityError::Unknown)), attempts) => {
+                        self.note_failure(error.to_string(), attempts.min(OUTAGE_ATTEMPTS_MAX));
+                    }
+                    (Err(error), attempts) => self.note_failure(error.to_string(), attempts),
+                }
+            }
+        })
+    }
+
+    pub(super) fn step<'a, 'b: 'a>(
+        &'a self,
+        rules: StepRules,
+        work: &'a dyn Fn(CallId) -> Attempt<'b>,
+    ) -> Attempt<'a> {
+        Box::pin(async move {
+            let value = match self.replay().await {
+                Some(recorded) => recorded,
+                None => self.end(Box::pin(self.try_step(rules, work)).await).await,
+            };
+            if value.is_none() && rules.attempts.is_none() {
+                self.or_stop::<()>(Err("it is recorded as failed. Keep its `.attempts(…)`".to_owned())).await;
+            }
+            value.ok_or_else(|| {
+                self.entry().record.failure.as_ref().map(|it| it.error.clone()).unwrap_or_default()
+            })
+        })
+    }
+
+    async fn try_step<'b>(&self, rules: StepRules, work: &dyn Fn(CallId) -> Attempt<'b>) -> Option<Blob> {
+        let within = rules.within.unwrap_or(ATTEMPT_WITHIN);
+        if within > STEP_WITHIN_MAX || rules.attempts.is_some_and(|most| !(1..=ATTEMPTS_MAX).contains(&most))
+        {
+            self.or_stop::<()>(Err(format!("a step has 1 to {ATTEMPTS_MAX} attempts of up to ten minutes")))
+                .await;
+        }
+
+        let (journal, name) = (self.journal, self.entry().name.clone());
+        let id = journal.id_of(&name);
+        while rules.attempts.is_none_or(|most| self.failures() < most) {
+            let mut running = journal.host.step(&name, id, within, work(id));
+            let marked = poll_fn(|context| {
+                journal.current_step.set(Some(self.place));
+                let polled = running.as_mut().poll(context);
+                journal.current_step.set(None);
+                polled
+            });
+            match self.attempt(marked).await {
+                Ok(value) => return Some(value),
+                Err(error) => self.note_failure(error, self.failures() + 1),
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,409 @@
+//! The runs that are in memory. The leader polls them between its calls, so a turn sees one state of the key, and what
+//! it records or waits for is written before the next call.
+//!
+//! The job of such a run stays due, so the next leader continues it.
+
+use super::jobs::{counted, due_at};
+use super::pending::Deferred;
+use super::runs::woken;
+use super::{Completion, Leader};
+use crate::call::flow::Workflow;
+use crate::call::flow::execution::{Execution, Turn, Waits};
+use crate::call::flow::host::{NodeHost, Receivers};
+use crate::call::flow::journal::Journal;
+use crate::error::EntityError;
+use crate::mutant::{Mutant, planted};
+use crate::store::rows::Address;
+use crate::store::runs::{AwaitKind, Run, workflow_of};
+use crate::store::view::Changes;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use ringwork_core::internal::quarantine::MethodCall;
+use ringwork_core::internal::shares::{Account, Accounts};
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::{ATTEMPTS_MAX, Job};
+use ringwork_core::wire::stored;
+use ringwork_platform::marks::{Mark, Patience};
+use ringwork_platform::time::Moment;
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Context;
+use std::time::Duration;
+use tokio::time::{Sleep, sleep};
+
+/// After this time, further runs wait for the next round.
+const TURNS_WITHIN: Duration = Duration::from_millis(10);
+/// An older commit does not show that this replica still leads.
+const COMMIT_COUNTS_FOR: Duration = Duration::from_millis(250);
+/// A planned change of the leader waits for attempts that are younger, and interrupts the others.
+const YOUNG_FOR: Duration = Duration::from_secs(1);
+/// The records of a longer run are left to the sweep.
+const REMOVED_RECORDS_MAX: usize = 32;
+const HELD_BACK_MS: u64 = 1000;
+const ALARM_MS_MAX: u64 = 1000;
+const INTERRUPTED_AWAITS_MAX: usize = 200;
+
+thread_local! {
+    /// The simulator sets it: a run then begins from the top before each step and call.
+    pub(crate) static INTERRUPTS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Lets the attempts of a run begin when it is stored.
+pub(super) struct Commit {
+    run: CallId,
+    /// Of its activation, and within that.
+    numbers: (u64, u64),
+    /// `None` if it is a second one, which counts however long it takes.
+    asked_at: Option<Moment>,
+}
+
+struct Active {
+    number: u64,
+    job: Job,
+    accounts: Accounts,
+    host: Rc<NodeHost>,
+    /// `None` before its first turn.
+    execution: Option<(Execution, &'static Workflow, u64)>,
+    /// The run or the state of its key.
+    has_changed: bool,
+    is_ready: bool,
+    commits_ended: u64,
+    committed_at: Moment,
+    alarm: Option<Pin<Box<Sleep>>>,
+}
+
+#[derive(Default)]
+pub(super) struct Flows {
+    active: BTreeMap<CallId, Box<Active>>,
+    ready: VecDeque<CallId>,
+    activations: u64,
+    receivers: Receivers,
+}
+
+/// Each workflow has a share of the places, and so has each key. No other job has these accounts.
+pub(super) fn accounts_of(address: &Address, job: &Job) -> Accounts {
+    let mut action = job.action().cloned();
+    action.iter_mut().for_each(|action| action.name += address.entity());
+    Accounts::of(&format!("runs of {}", address.entity()), job.name(), action.as_ref())
+}
+
+impl Flows {
+    pub(super) fn wake(&mut self, id: CallId) {
+        if self.active.get_mut(&id).is_some_and(|active| !std::mem::replace(&mut active.is_ready, true)) {
+            self.ready.push_back(id);
+        }
+    }
+
+    pub(super) fn note_change(&mut self, id: CallId) {
+        self.active.entry(id).and_modify(|active| active.has_changed = true);
+        self.wake(id);
+    }
+
+    pub(super) fn execution(&self, id: CallId) -> Option<&Execution> {
+        self.active.get(&id)?.execution.as_ref().map(|(execution, ..)| execution)
+    }
+
+    pub(super) fn has_young_attempts(&self, now: Moment) -> bool {
+        let young = self.active.iter().filter(|(_, active)| now < active.committed_at + YOUNG_FOR);
+        young
+            .filter_map(|(id, _)| self.execution(*id))
+            .any(|it| it.journal.progress.borrow().attempts_begun > 0)
+    }
+}
+
+fn stuck(why: String) -> Waits {
+    Waits { due_ms: u64::MAX, has_condition: false, failure: Some((0, why)) }
+}
+
+impl Leader {
+    /// The error is the account that has no place for it.
+    pub(super) fn begin_run(
+        &mut self,
+        address: Address,
+        job: Job,
+        accounts: Accounts,
+    ) -> Result<(), Account> {
+        let id = job.id();
+        if self.flows.active.contains_key(&id) {
+            return Ok(());
+        }
+        self.jobs.run_shares.take(&accounts)?;
+
+        let host = Rc::new(NodeHost {
+            caller: self.local.caller.clone(),
+            address,
+            shared: self.shared.clone(),
+            elements: self.pending.elements.clone(),
+            state: Default::default(),
+            receivers: self.flows.receivers.clone(),
+        });
+        self.flows.activations += 1;
+        let (number, committed_at) = (self.flows.activations, self.now());
+        let (execution, has_changed, is_ready, commits_ended, alarm) = Default::default();
+        let active = Active {
+            number,
+            job,
+            accounts,
+            host,
+            execution,
+            has_changed,
+            is_ready,
+            commits_ended,
+            committed_at,
+            alarm,
+        };
+        self.flows.active.insert(id, Box::new(active));
+        self.flows.note_change(id);
+        Ok(())
+    }
+
+    /// During the snapshots of a backup, no reply may be recorded: the backup might lack its call.
+    pub(super) fn has_turns(&self) -> bool {
+        !self.flows.ready.is_empty() && !self.holds_messages() && !self.pending.is_full()
+    }
+
+    pub(super) fn give_turns(&mut self, is_passing_on: bool) {
+        if !self.has_turns() {
+            return;
+        }
+
+        // The results of further attempts could not be kept.
+        let may_begin = !is_passing_on && self.lack_of_space().is_none();
+        let until = self.now() + TURNS_WITHIN;
+        while self.has_turns()
+            && self.now() < until
+            && let Some(id) = self.flows.ready.pop_front()
+        {
+            let Some(mut active) = self.flows.active.remove(&id) else { continue };
+            active.is_ready = false;
+            match self.turn(&mut active, may_begin).inspect_err(|error| self.rescan_later(error)) {
+                Ok(true) => _ = self.flows.active.insert(id, active),
+                _ => self.jobs.end_run(&active.accounts),
+            }
+        }
+    }
+
+    pub(super) fn end_commit(&mut self, commit: Commit) {
+        let now = self.now();
+        let Some(active) = self.flows.active.get_mut(&commit.run).filter(|it| it.number == commit.numbers.0)
+        else {
+            return;
+        };
+        if commit.asked_at.is_some_and(|at| at + COMMIT_COUNTS_FOR < now) {
+            return self.pending.defer(Deferred::Run(Commit { asked_at: None, ..commit }));
+        }
+        (active.commits_ended, active.committed_at) = (active.commits_ended.max(commit.numbers.1), now);
+
+        let may_interrupt = |(execution, ..): &mut (Execution, _, _)| {
+            let progress = execution.journal.progress.borrow();
+            progress.attempts_begun == 0
+                && progress.commits_asked == commit.numbers.1
+                && progress.entries.len() < INTERRUPTED_AWAITS_MAX
+                && progress.has_stored
+        };
+        if cfg!(feature = "simulation")
+            && INTERRUPTS.get()
+            && active.execution.take_if(may_interrupt).is_some()
+        {
+            self.flows.activations += 1;
+            (active.number, active.commits_ended, active.has_changed) = (self.flows.activations, 0, true);
+        }
+        self.flows.wake(commit.run);
+    }
+
+    /// The inner error says why this program cannot continue the run.
+    fn load(
+        &self,
+        active: &mut Active,
+        run: &Run,
+        may_begin: bool,
+    ) -> Result<Result<(), String>, EntityError> {
+        let (address, id) = (&active.host.address, run.id);
+        let Some(workflow) = self.workflow(address, &active.job).filter(|it| it.version >= run.last_version)
+        else {
+            let (node, name) = (&self.local.node.name, workflow_of(&active.job).unwrap_or_default());
+            return Ok(Err(format!(
+                "node {node} lacks version {} of the workflow {name}. Finish the deploy; after a rename, add `#[formerly]`",
+                run.last_version
+            )));
+        };
+
+        // A run that has just begun has just been committed. Otherwise a majority has to confirm this leader.
+        let records = self.records(address, run)?;
+        let is_new = records.is_empty()
+            && self.now_ms().abs_diff(run.started_ms) < COMMIT_COUNTS_FOR.as_millis() as u64;
+        let journal = Journal::new(active.host.clone(), run.clone(), records);
+        journal.progress.borrow_mut().wants_commit = !(is_new && may_begin);
+
+        let arguments = active.job.action().map(|action| action.body.clone()).unwrap_or_default();
+        let (notify, digest) = (self.notify.clone(), MethodCall::digest(&arguments));
+        let execution =
+            Execution::new(workflow, journal, arguments, Box::new(move || notify(Completion::Run(id))));
+        active.execution = Some((execution, workflow, digest));
+        Ok(Ok(()))
+    }
+
+    /// Returns whether the run stays in memory.
+    fn turn(&mut self, active: &mut Active, may_begin: bool) -> Result<bool, EntityError> {
+        let (address, id) = (&active.host.address.clone(), active.job.id());
+        let mut changed = None;
+        if std::mem::take(&mut active.has_changed) {
+            let Some(run) = self.runs(address, &Changes::new())?.into_iter().find(|run| run.id == id) else {
+                // `entities recover` may have kept only its job.
+                let mut changes = Changes::new();
+                self.remove_job(address.message(id), &mut changes)?;
+                self.pending.write(changes);
+                return Ok(false);
+            };
+            active.host.state.replace(self.pending.get(&address.state())?);
+            if active.execution.is_none()
+                && let Err(why) = self.load(active, &run, may_begin)?
+            {
+                return self.suspend(active, run, stuck(why));
+            }
+            changed = Some(run);
+        }
+
+        let Some((mut execution, workflow, digest)) = active.execution.take() else { return Ok(false) };
+        let marked = MethodCall::new(address.entity(), address.key().as_bytes(), workflow.name, digest);
+        if let Err(barred) = self.local.node.admit(marked) {
+            let due_ms = if barred.is_brief { self.now_ms() + HELD_BACK_MS } else { u64::MAX };
+            return self.suspend(
+                active,
+                changed.unwrap_or(execution.journal.run.take()),
+                Waits { due_ms, ..stuck(barred.why) },
+            );
+        }
+
+        // The end of the execution runs the author's destructors, so it has the mark, too.
+        let mark = Mark::set(marked, Patience::TakenOver);
+        let turn = execution.turn(changed, if may_begin { active.commits_ended } else { 0 });
+        let (journal, waits) = (execution.journal.clone(), execution.waits());
+        match turn {
+            Turn::Busy => active.execution = Some((execution, workflow, digest)),
+            _ => {
+                journal.run.borrow_mut().waits_for = execution.open_labels();
+                drop(execution);
+            }
+        }
+        drop(mark);
+
+        if let Turn::Ended = turn {
+            return self.end_run(address, &journal).map(|()| false);
+        }
+        self.store_records(address, &journal, workflow)?;
+        match turn {
+            Turn::Busy => self.keep_busy(active, waits, may_begin).map(|()| true),
+            Turn::Stopped(why) => self.suspend(active, journal.run.take(), stuck(why)),
+            Turn::Idle | Turn::Ended => self.suspend(active, journal.run.take(), waits),
+        }
+    }
+
+    /// Each record can be in an entry of its own, because any first part of them is a state that the run has had.
+    fn store_records(
+        &mut self,
+        address: &Address,
+        journal: &Journal,
+        workflow: &Workflow,
+    ) -> Result<(), EntityError> {
+        let (progress, run) = (&mut *journal.progress.borrow_mut(), &mut *journal.run.borrow_mut());
+        let mut places = std::mem::take(&mut progress.changed);
+        if places.is_empty() {
+            return Ok(());
+        }
+        (progress.wants_commit, progress.has_stored) = (true, true);
+
+        if std::mem::replace(&mut run.last_version, workflow.version) != workflow.version {
+            let mut changes = Changes::new();
+            self.put_run(address, run.id, Some(run.clone()), &mut changes)?;
+            self.pending.write(changes);
+        }
+
+        places.sort_by_key(|place| {
+            (progress.entries[*place].record.end.as_ref().map_or(usize::MAX, |end| end.number), *place)
+        });
+        places.dedup();
+        for entry in places.into_iter().map(|place| &progress.entries[place]) {
+            let row = address.element(run.collection(), entry.name.as_bytes());
+            if planted(Mutant::RecordReplySeparately)
+                && entry.record.kind == AwaitKind::Call
+                && entry.record.end.is_some()
+            {
+                self.pending.write([(row.clone(), None)].into());
+                self.pending.cut();
+            }
+            self.pending.write([(row, Some(stored(&entry.record)?.into()))].into());
+        }
+        Ok(())
+    }
+
+    fn keep_busy(&mut self, active: &mut Active, waits: Waits, may_begin: bool) -> Result<(), EntityError> {
+        let Some((execution, ..)) = &active.execution else { return Ok(()) };
+        if active.job.error().is_some() && waits.failure.is_none() {
+            let mut changes = Changes::new();
+            active.job = woken(&active.job, self.now_ms());
+            self.put_job(&active.host.address, &active.job, None, &mut changes)?;
+            self.pending.write(changes);
+        }
+
+        let mut progress = execution.journal.progress.borrow_mut();
+        if std::mem::take(&mut progress.wants_commit) {
+            progress.commits_asked += 1;
+            let numbers = (active.number, progress.commits_asked);
+            self.pending.defer(Deferred::Run(Commit {
+                run: active.job.id(),
+                numbers,
+                asked_at: Some(self.now()),
+            }));
+        }
+
+        // The wall clock can jump, so the alarm is never far away.
+        let left = Duration::from_millis(waits.due_ms.saturating_sub(self.now_ms()).min(ALARM_MS_MAX));
+        active.alarm = (waits.due_ms < u64::MAX || !may_begin).then(|| Box::pin(sleep(left)));
+        if let Some(alarm) = &mut active.alarm
+            && alarm.poll_unpin(&mut Context::from_waker(&execution.waker())).is_ready()
+        {
+            execution.waker().wake();
+        }
+        Ok(())
+    }
+
+    /// Stores when the run goes on. Returns false, because it leaves memory.
+    fn suspend(&mut self, active: &Active, mut run: Run, waits: Waits) -> Result<bool, EntityError> {
+        let (address, now_ms) = (&active.host.address, self.now_ms());
+        let mut job = counted(woken(&active.job, now_ms));
+        (run.has_condition, run.is_stuck) = (waits.has_condition, false);
+
+        if let Some((attempts, why)) = waits.failure {
+            job = (1..attempts).fold(job, |job, _| counted(job)).failed(now_ms, &why);
+            run.is_stuck = waits.due_ms == u64::MAX || attempts >= ATTEMPTS_MAX;
+            self.local.counters.run_failures.fetch_add(1, Relaxed);
+            let (entity, key) = address.parts();
+            tracing::warn!(entity, key, run = run.name, is_stuck = run.is_stuck, why, "a run has failed");
+        }
+
+        let mut changes = Changes::new();
+        self.put_job(address, &due_at(job, waits.due_ms), None, &mut changes)?;
+        self.put_run(address, run.id, Some(run), &mut changes)?;
+        self.pending.write(changes);
+        Ok(false)
+    }
+
+    fn end_run(&mut self, address: &Address, journal: &Journal) -> Result<(), EntityError> {
+        let (run, entries) = (journal.run.borrow(), &journal.progress.borrow().entries);
+        let mut changes = match entries.len() <= REMOVED_RECORDS_MAX {
+            true => entries
+                .iter()
+                .map(|it| (address.element(run.collection(), it.name.as_bytes()), None))
+                .collect(),
+            false => Changes::from([(address.garbage(run.collection()), Some(Bytes::new()))]),
+        };
+        self.remove_run(address, run.id, &mut changes)?;
+        self.pending.write(changes);
+        self.local.counters.runs_ended.fetch_add(1, Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Describes the runs of a key for operators.
+
+use super::Leader;
+use crate::call::state::shown;
+use crate::error::EntityError;
+use crate::store::rows::Address;
+use crate::store::runs::{AwaitKind, Record, Run, workflow_of};
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::outbox::Job;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+const SHOWN_RESULT_BYTES_MAX: usize = 200;
+
+/// A run of a workflow that has not ended. Times are in milliseconds since 1970.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RunStatus {
+    pub(crate) key: String,
+    pub(crate) name: String,
+    #[schemars(with = "String")]
+    pub(crate) id: CallId,
+    pub(crate) workflow: String,
+    /// That of the workflow when the run began.
+    version: u32,
+    pub(crate) started_ms: u64,
+    /// `running`, `queued`, `waiting`, `failing` or `stuck`.
+    pub(crate) state: String,
+    pub(crate) cancelled: bool,
+    /// The first of its open awaits.
+    pub(crate) waits_for: Vec<String>,
+    /// When it goes on at the latest.
+    pub(crate) due_ms: Option<u64>,
+    pub(crate) error: Option<String>,
+    /// The last ones, in their order.
+    pub(crate) awaits: Vec<AwaitStatus>,
+}
+
+/// A step, a call or a wait of a run.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AwaitStatus {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) begun_ms: u64,
+    pub(crate) ended_ms: Option<u64>,
+    pub(crate) failures: u32,
+    /// A short result as JSON, or else its size, the last error, or `cancelled`.
+    pub(crate) outcome: String,
+}
+
+fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec<AwaitStatus> {
+    records.sort_by_key(|(_, record)| {
+        (record.end.as_ref().map_or(usize::MAX, |end| end.number), record.begun_ms)
+    });
+    let described = records[records.len().saturating_sub(most)..].iter().map(|(name, record)| AwaitStatus {
+        name: (*name).to_owned(),
+        kind: record.kind.name().to_owned(),
+        begun_ms: record.begun_ms,
+        ended_ms: record.end.as_ref().map(|end| end.at_ms),
+        failures: record.failure.as_ref().map_or(0, |failure| failure.attempts),
+        outcome: match record.end.as_ref().map(|end| &end.value) {
+            Some(Some(value)) if value.len() > SHOWN_RESULT_BYTES_MAX => format!("{} bytes", value.len()),
+            Some(Some(value)) => shown(value).to_string(),
+            Some(None) if record.kind != AwaitKind::Step => "cancelled".to_owned(),
+            _ => record.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
+        },
+    });
+    described.collect()
+}
+
+impl Leader {
+    /// The runs share the number of `awaits`.
+    pub(super) fn show_runs(&self, address: &Address, awaits: usize) -> Result<Vec<RunStatus>, EntityError> {
+        let runs = self.runs(address, &Default::default())?;
+        let share = awaits.div_ceil(runs.len().max(1));
+        runs.into_iter().map(|run| self.show_run(address, run, share)).collect()
+    }
+
+    fn show_run(&self, address: &Address, run: Run, most: usize) -> Result<RunStatus, EntityError> {
+        let (job, execution) =
+            (self.stored_job(&address.message(run.id))?.map(|it| it.job), self.flows.execution(run.id));
+        let awaits = match execution.map(|execution| execution.journal.progress.borrow()) {
+            _ if most == 0 => Vec::new(),
+            Some(progress) => {
+                last_awaits(progress.entries.iter().map(|it| (&*it.name, &it.record)).collect(), most)
+            }
+            None => last_awaits(
+                self.records(address, &run)?.iter().map(|(name, it)| (&**name, it)).collect(),
+                most,
+            ),
+        };
+
+        let due_ms = job.as_ref().and_then(Job::due_ms).filter(|_| execution.is_none());
+        let error = match execution {
+            Some(execution) => execution.waits().failure.map(|(_, why)| why),
+            None => job.as_ref().map_or(Some("its job is lost"), Job::error).map(str::to_owned),
+        };
+        let state = match () {
+            () if run.is_stuck || job.is_none() => "stuck",
+            () if error.is_some() => "failing",
+            () if execution.is_some() => "running",
+            () if due_ms.is_some_and(|due_ms| due_ms <= self.now_ms()) => "queued",
+            () => "waiting",
+        };
+
+        Ok(RunStatus {
+            key: address.key().to_owned(),
+            name: run.name,
+            id: run.id,
+            workflow: job.as_ref().and_then(workflow_of).unwrap_or_default().to_owned(),
+            version: run.first_version,
+            started_ms: run.started_ms,
+            state: state.to_owned(),
+            cancelled: run.is_cancelled,
+            waits_for: execution.map_or(run.waits_for, |execution| execution.open_labels()),
+            due_ms,
+            error,
+            awaits,
+        })
+    }
+}
