@@ -244,8 +244,7 @@ fn seeds_find_trust_in_damaged_journals() {
             let run = std::panic::catch_unwind(|| run_seed(host, *seed, false, step, check));
             !run.is_ok_and(|report| report.violations.is_empty())
         };
-        // Any change of the messages changes which seeds find it.
-        let found = (0..40).find(fails);
+        let found = chosen(SEEDS).find(fails);
         println!("{mutant:?}: {found:?}");
         assert!(found.is_some(), "{mutant:?} is not found");
     }

@@ -19,6 +19,8 @@ pub enum JournalDamage {
     Hole,
     /// It is missing, with all later ones.
     Cut,
+    /// Of this one and the later ones, only the last can be read: a bad sector covers many records.
+    WideHole,
 }
 
 struct Record {
@@ -122,7 +124,11 @@ impl Damage {
         let mut continuity = Continuity::default();
         continuity.note_synced(self.synced);
         continuity.follows(records[0].sequence - 1);
-        let readable = records.into_iter().skip(1).filter(|_| how == JournalDamage::Hole);
+        let readable = records.into_iter().skip(match how {
+            JournalDamage::Hole => 1,
+            JournalDamage::WideHole => back.max(1),
+            JournalDamage::Cut => back + 1,
+        });
         let readable = Vec::from_iter(readable.map(|record| {
             continuity.note_synced(record.synced);
             (continuity.follows(record.sequence), record)
