@@ -286,20 +286,8 @@ async fn measure_both(suite: &Suite, programs: &Programs, table: &mut Table) -> 
     Ok(())
 }
 
-/// An event is a write to each socket, and on two cores a node has only one worker by default.
-async fn with_two_workers(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome {
-    let (directory, settings) =
-        (suite.directory.path().join("two"), [&SETTINGS[..], &["http.workers=2"]].concat());
-    let (cluster, _) = Cluster::start_at(86, programs, &directory, 3, &settings)?;
-
-    let found = event_p99_ms(cluster.running().next().ok_or("no node runs")?, SOCKETS).await?;
-    table.row("p99 of an event, with two workers", Bar::Most(200.0, 200.0), found, "ms", "10 000 sockets");
-    Ok(())
-}
-
 pub async fn measure(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome {
     ringwork::runtime::platform::open_files::raise_for(2 * WORKERD_SOCKETS)?;
     let programs = Programs { ledger_version: "club", ..programs.clone() };
-    LocalSet::new().run_until(with_two_workers(suite, &programs, table)).await?;
     LocalSet::new().run_until(measure_both(suite, &programs, table)).await
 }

@@ -1,8 +1,10 @@
 //! The routes for pages: one WebSocket for calls, events and watches, its client, and how to log in.
 //! docs/browsers.md has the protocol.
 //!
-//! Reading order: `message` (what clients send), `transport`, `operation` (one call or subscription), `session`.
+//! Reading order: `message` (what clients send), `transport` with `broadcast`, `operation` (one call or subscription),
+//! `session`.
 
+mod broadcast;
 pub(crate) mod message;
 mod operation;
 mod session;
@@ -86,7 +88,7 @@ async fn open(state: Data<AppState>, request: HttpRequest) -> Result<HttpRespons
     let accept = ws::hash_key(key.unwrap_or_default());
     let (peer, local) = (Peer::of(&state, &request), admin::consensus(&state)?.local.clone());
     let taken = take_connection(&request, move |stream| {
-        let transport = Transport::accept(stream, &accept, state.body_bytes_max);
+        let transport = Transport::accept(stream, &accept, state.body_bytes_max, state.core.spawner.clone());
         Box::pin(Session::new(state, &local, peer, transport).run())
     });
     Err(taken.await)

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 /// After this time, shared reads are no longer kept for a client that has not taken the earlier ones.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
+const BROADCAST_SOCKETS_MIN: usize = 128;
 
 /// What a socket can reach.
 pub(super) struct Targets {
@@ -148,6 +149,9 @@ pub(super) async fn forward(
             }
             _ => return Problem::failed("the leader has answered something else"),
         }
+
+        // Each subscriber that has not taken this read yet has a reference to it.
+        output.is_broadcast.set(Arc::strong_count(&read) >= BROADCAST_SOCKETS_MIN);
 
         // What waits is older than the next reply, so a slow client should have little of it.
         drop(read);

@@ -220,6 +220,7 @@ impl Session {
             (Message::Cancel { id }, _) => {
                 self.subscriptions.remove(&id).into_iter().for_each(|(task, _)| task.abort())
             }
+
             (Message::Follow { id, entity, key, after }, Some(guest)) => {
                 self.subscribe(id, self.targets.events(&entity, &key, guest)?.subscribe(after)?, None)?;
             }
@@ -235,6 +236,7 @@ impl Session {
                     "a watch has up to {WATCH_BYTES_MAX} bytes, and no options of a call"
                 )));
             }
+
             (Message::Call(asked @ Invocation { id, pipelined, .. }), Some(guest)) => {
                 let prepared = self.targets.method(asked, text, guest, &self.state)?;
                 let counted = match self.interrupted.remove(&prepared.address) && pipelined {

@@ -1,15 +1,19 @@
 //! The bytes of one socket. Nothing is read from a client while much waits for it.
 
+use super::broadcast::{self, SharedStream};
 use super::message::{Incoming, Reader};
 use actix_http::ws::{CloseCode, OpCode, Parser};
 use bytes::{Buf, BytesMut};
 use ringwork_http::front::{Problem, RawStream};
-use std::cell::RefCell;
+use ringwork_platform::locks::locked;
+use ringwork_platform::spawner::Spawner;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -33,6 +37,8 @@ pub(super) fn is_temporary(problem: &Problem) -> bool {
 pub(super) struct Output {
     unsent: RefCell<BytesMut>,
     drained: Notify,
+    /// Many other sockets get the last message, too.
+    pub(super) is_broadcast: Cell<bool>,
 }
 
 impl Output {
@@ -76,35 +82,51 @@ impl Output {
 }
 
 pub(super) struct Transport {
-    stream: Box<dyn RawStream>,
+    shared: Arc<Mutex<SharedStream>>,
+    spawner: Spawner,
     pub(super) reader: Reader,
     pub(super) output: Rc<Output>,
-    needs_flush: bool,
     /// Set when a frame arrives, or the client takes bytes that had to wait.
     pub(super) is_alive: bool,
     is_blocked: bool,
 }
 
 impl Transport {
-    pub(super) fn accept(stream: Box<dyn RawStream>, key: &[u8], body_bytes_max: usize) -> Self {
+    pub(super) fn accept(
+        stream: Box<dyn RawStream + Send>,
+        key: &[u8],
+        body_bytes_max: usize,
+        spawner: Spawner,
+    ) -> Self {
         let head = b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n";
         let output = Rc::<Output>::default();
         output.unsent.borrow_mut().extend([head, &b"sec-websocket-accept: "[..], key, b"\r\n\r\n"].concat());
         Self {
-            stream,
+            shared: SharedStream::new(stream),
+            spawner,
             reader: Reader::new(body_bytes_max),
             output,
-            needs_flush: false,
             is_alive: true,
             is_blocked: false,
         }
     }
 
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut unsent = self.output.unsent.borrow_mut();
+        let (mut unsent, mut shared) = (self.output.unsent.borrow_mut(), locked(&self.shared));
+        let is_broadcast = self.output.is_broadcast.take();
+        if !shared.queued.is_empty() {
+            shared.queued.extend_from_slice(&unsent);
+            *unsent = std::mem::take(&mut shared.queued);
+        } else if is_broadcast && !self.is_blocked && (1..PAUSE_AT_BYTES).contains(&unsent.len()) {
+            shared.queued = std::mem::take(&mut unsent);
+            drop(shared);
+            broadcast::enqueue(&self.shared, context.waker(), &self.spawner);
+            return Poll::Pending;
+        }
+
         while !unsent.is_empty() {
             let was_blocked = std::mem::replace(&mut self.is_blocked, true);
-            match ready!(Pin::new(&mut self.stream).poll_write(context, &unsent))? {
+            match ready!(Pin::new(&mut shared.stream).poll_write(context, &unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written if written < unsent.len() => unsent.advance(written),
                 _ => {
@@ -112,13 +134,13 @@ impl Transport {
                     self.output.drained.notify_waiters();
                 }
             }
-            (self.needs_flush, self.is_blocked) = (true, false);
+            (shared.needs_flush, self.is_blocked) = (true, false);
             self.is_alive |= was_blocked;
         }
 
-        if self.needs_flush {
-            ready!(Pin::new(&mut self.stream).poll_flush(context))?;
-            self.needs_flush = false;
+        if shared.needs_flush {
+            ready!(Pin::new(&mut shared.stream).poll_flush(context))?;
+            shared.needs_flush = false;
         }
         Poll::Ready(Ok(()))
     }
@@ -141,7 +163,7 @@ impl Transport {
 
             let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
             let mut read = ReadBuf::uninit(&mut space);
-            if ready!(Pin::new(&mut self.stream).poll_read(context, &mut read)).is_err()
+            if ready!(Pin::new(&mut locked(&self.shared).stream).poll_read(context, &mut read)).is_err()
                 || read.filled().is_empty()
             {
                 return Poll::Ready(Ok(Incoming::Close));
@@ -159,11 +181,50 @@ impl Transport {
         Parser::write_close(&mut self.output.unsent.borrow_mut(), Some(reason), false);
 
         // Closing with bytes unread would reset the connection, and the client would lose the reason.
+        self.output.is_broadcast.set(false);
         let closing = async {
             poll_fn(|context| self.poll_send(context)).await?;
-            self.stream.shutdown().await?;
-            tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
+            let mut stream =
+                std::mem::replace(&mut locked(&self.shared).stream, Box::new(tokio::io::empty()));
+            stream.shutdown().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
         let _ = tokio::time::timeout(CLOSE_WITHIN, closing).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+    use ringwork_platform::spawner::{Placement, spawn};
+    use tokio::io::AsyncReadExt;
+
+    #[actix_rt::test]
+    async fn broadcasts_arrive_whole_and_in_order() {
+        let spawner = Spawner::start(Placement::Adopted(1), 2, 16).unwrap();
+        let text = |number: u8| [number; 20];
+
+        // Some connections take only a part of a message. The last message is a broadcast.
+        let check = async |buffer_bytes: usize| {
+            let (server, mut client) = tokio::io::duplex(buffer_bytes);
+            let mut transport = Transport::accept(Box::new(server), b"", 100, spawner.clone());
+            let mut expected = transport.output.unsent.borrow().to_vec();
+            expected.extend((0..50).flat_map(|number| [&[0x81, 20][..], &text(number)].concat()));
+            spawn(async move {
+                for number in 0..50 {
+                    transport.output.frame(OpCode::Text, &text(number));
+                    transport.output.is_broadcast.set(number % 3 > 0);
+                    let _ = poll_fn(|context| Poll::Ready(transport.poll_send(context))).await;
+                    tokio::task::yield_now().await;
+                }
+                let _ = poll_fn(|context| transport.poll_next(context, true)).await;
+            });
+
+            let mut received = vec![0; expected.len()];
+            client.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, expected);
+        };
+        tokio::time::timeout(Duration::from_secs(60), join_all((1..200).map(check))).await.unwrap();
     }
 }

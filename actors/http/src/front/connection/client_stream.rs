@@ -2,6 +2,7 @@
 //! has a certificate. One port thus serves HTTP and HTTPS, and clients can migrate one at a time. This module does no
 //! authorization.
 
+use super::handover::RawStream;
 use ringwork_net::certificates::Certificates;
 use ringwork_net::revocation::Shown;
 use std::cell::{Cell, OnceCell};
@@ -83,6 +84,15 @@ impl ClientStream {
             State::Plain(stream) => State::Detecting(stream),
             other => other,
         };
+    }
+
+    /// `None` before the first byte was read.
+    pub(super) fn into_raw(self) -> Option<Box<dyn RawStream + Send>> {
+        match self.state {
+            State::Plain(stream) => Some(Box::new(stream)),
+            State::Encrypted(stream) => Some(stream),
+            _ => None,
+        }
     }
 
     #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Lets a handler take its connection away from the HTTP library, whose buffers are too large for an idle WebSocket.
 
-use super::{Connection, Exchange};
+use super::{ClientStream, Connection, Exchange};
 use crate::front::Problem;
 use actix_web::HttpRequest;
 use futures_util::future::LocalBoxFuture;
+use std::any::Any;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
@@ -17,12 +18,12 @@ pub trait RawStream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> RawStream for T {}
 
-pub(super) type Successor = Box<dyn FnOnce(Box<dyn RawStream>) -> LocalBoxFuture<'static, ()>>;
+pub(super) type Successor = Box<dyn FnOnce(Box<dyn RawStream + Send>) -> LocalBoxFuture<'static, ()>>;
 
 /// Drops the request, and runs `serve`, which also writes the answer. It returns only if there is no connection.
 pub async fn take_connection(
     request: &HttpRequest,
-    serve: impl FnOnce(Box<dyn RawStream>) -> LocalBoxFuture<'static, ()> + 'static,
+    serve: impl FnOnce(Box<dyn RawStream + Send>) -> LocalBoxFuture<'static, ()> + 'static,
 ) -> Problem {
     let Some(exchange) = request.conn_data::<Rc<Exchange>>() else {
         return Problem::failed("this connection cannot change its protocol");
@@ -46,17 +47,19 @@ impl<Io: RawStream + 'static> Connection<Io> {
         });
         let Some(successor) = successor.await else { return };
 
-        let Some(stream) = Rc::into_inner(shared).map(|connection| connection.into_inner().into_stream())
+        let Some(stream) =
+            Rc::into_inner(shared).and_then(|connection| connection.into_inner().into_stream())
         else {
             return;
         };
         successor(stream).await;
     }
 
-    fn into_stream(self) -> Box<dyn RawStream> {
+    /// `None` for the streams of simulations.
+    fn into_stream(self) -> Option<Box<dyn RawStream + Send>> {
         // A node that stops would wait for the dropped request.
         self.exchange.unflushed.take();
-        Box::new(self.io)
+        <Box<dyn Any>>::downcast::<ClientStream>(Box::new(self.io)).ok()?.into_raw()
     }
 }
 
