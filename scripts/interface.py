@@ -29,7 +29,7 @@ ROOT = Path(__file__).resolve().parent.parent
 # Oldest first.
 RELEASES = ["53a7b6e", "fb13881", "ae17ef0", "8d0a28a1"]
 FACADE_CRATES = ["ringwork", "ringwork_node", "ringwork_sim"]
-FACADE_ITEMS_MAX = 310
+FACADE_ITEMS_MAX = 300
 # Programs reach these only through `internal`, or through the paths that other crates have for their items.
 INNER_CRATES = {
     f"ringwork_{name}"

@@ -44,6 +44,7 @@ pub type Calls<M> = web::Data<Service<OfItems<M>>>;
 pub type Actors<A> = web::Data<Service<OfActor<A>>>;
 
 /// Adds a module's routes; each HTTP worker calls it once.
+#[doc(hidden)]
 pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
 type Host = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
@@ -440,6 +441,7 @@ impl Modules {
     }
 
     /// Adds the modules and commands of `others`.
+    #[doc(hidden)]
     pub fn extend(mut self, others: Self) -> Self {
         self.built_in.extend(others.built_in);
         self.open.extend(others.open);

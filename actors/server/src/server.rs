@@ -484,6 +484,7 @@ impl Served {
     }
 
     /// Its metrics, as `GET /metrics` answers.
+    #[doc(hidden)]
     pub fn metrics(&self) -> String {
         operate::metrics::of(&self.state).text()
     }

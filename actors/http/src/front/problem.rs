@@ -231,6 +231,7 @@ impl Problem {
     }
 
     /// 405: the path does not support the method.
+    #[doc(hidden)]
     pub fn method(method: &str, allowed: &'static str) -> Self {
         let detail = format!("{} is not supported here; allowed: {allowed}", quoted(method));
         let status = StatusCode::METHOD_NOT_ALLOWED;
@@ -271,6 +272,7 @@ impl Problem {
     }
 
     /// 503: nothing was written, nothing will be.
+    #[doc(hidden)]
     pub fn refused(refusal: &Refusal) -> Self {
         let code = match refusal {
             // It stays until an operator acts, so there is no Retry-After.
@@ -384,6 +386,7 @@ impl Problem {
     }
 
     /// The answer to send.
+    #[doc(hidden)]
     pub fn response(self) -> HttpResponse {
         let mut response = HttpResponse::build(self.status);
         response.insert_header((CONTENT_TYPE, "application/problem+json"));

@@ -52,7 +52,6 @@ impl Visitor {
     }
 
     /// What is stored for an idempotency key of this visitor, so that no other visitor's key equals it.
-    #[doc(hidden)]
     pub fn own_key(&self, idempotency_key: &str) -> String {
         use base64::prelude::{BASE64_STANDARD, Engine};
         let digest = super::keys::sha256([self.id(), idempotency_key].join("\0").as_bytes());
