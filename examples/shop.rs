@@ -1,11 +1,19 @@
-//! A shop with stock, orders, a history for each user and a list of the open orders. `POST /stock/tea/add` with
-//! `{"count": 5}`, `POST /orders/1/place` with `{"user": "ann", "item": "tea", "count": 2}`, `GET /orders/open`,
-//! `GET /orders/history?equal=ann&reverse=true`.
+//! A shop with stock, a workflow for each order, and a live page. Run `dev`, send `{"count": 5}` to
+//! `POST /stock/tea/add`, and open the address of a node. `GET /orders/open` and `GET /orders/history?equal=ann` list.
 
 use ringwork::entities::*;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::time::{Duration, UNIX_EPOCH};
 
-const PAY_WITHIN_MS: u64 = 15 * 60_000;
+/// The section `[module.shop]`.
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    /// Of the service that charges, ships and refunds. Without it the shop is a demonstration, and all of that succeeds.
+    partner_url: Option<String>,
+    pay_within_seconds: Option<u64>,
+}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Stock {
@@ -21,40 +29,39 @@ impl Stock {
         self.free += u64::from(count);
     }
 
-    #[route]
+    #[route(allow = visitors)]
     fn free(&self) -> u64 {
         self.free
     }
 
-    fn reserve(&mut self, context: &mut Context, order: String, count: u32) {
-        let left = self.free.checked_sub(count.into());
-        context.send(Order::to(&order).reserved(left.is_some()));
-        if let Some(left) = left {
-            self.free = left;
-            self.reserved.insert(order, count);
-        }
+    fn reserve(&mut self, order: String, count: u32) -> Result<(), String> {
+        self.free = self.free.checked_sub(count.into()).ok_or("sold out")?;
+        self.reserved.insert(order, count);
+        Ok(())
     }
 
-    /// Messages keep their order, so this cannot overtake `reserve`.
     fn settle(&mut self, order: String, is_sold: bool) {
         let count = self.reserved.remove(&order).unwrap_or(0);
         self.add(if is_sold { 0 } else { count });
     }
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum Stage {
     #[default]
     New,
     Placed,
     Reserved,
+    Paying,
+    Shipped,
     SoldOut,
-    Paid,
+    Expired,
     Cancelled,
+    Refunded,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 struct Order {
     user: String,
     item: String,
@@ -64,42 +71,73 @@ struct Order {
 
 #[ringwork::entity("orders")]
 impl Order {
-    #[route]
+    #[route(allow = visitors)]
     fn place(&mut self, context: &mut Context, user: String, item: String, count: u32) -> Result<(), String> {
         if self.stage != Stage::New {
             return Err("this order exists".to_owned());
         }
-        (self.user, self.item, self.placed_ms) = (user, item, context.now_ms());
+        if context.visitor().is_some_and(|visitor| visitor.id() != user) || !(1..=100).contains(&item.len()) {
+            return Err("order under your own name, and name an item with 1 to 100 bytes".to_owned());
+        }
 
-        context.send(Stock::to(&self.item).reserve(context.key().to_owned(), count));
-        context.set_timer_at("expiry", self.placed_ms + PAY_WITHIN_MS, Self::later().cancel());
-        self.enter(context, Stage::Placed);
+        *self = Self { user, item: item.clone(), placed_ms: context.now_ms(), stage: Stage::Placed };
+        context.run("fulfil", Self::later().fulfil(item, count));
         Ok(())
     }
 
-    fn reserved(&mut self, context: &mut Context, is_in_stock: bool) {
-        if self.stage == Stage::Placed {
-            self.enter(context, if is_in_stock { Stage::Reserved } else { Stage::SoldOut });
+    #[workflow(version = 2)]
+    async fn fulfil(flow: &Flow<Self>, item: String, count: u32) {
+        let (stock, order) = (|| flow.at::<Stock>(&item), flow.key());
+        if flow.call("reserve", stock().reserve(order.into(), count)).await.is_err() {
+            return flow.call("refuse", flow.own().enter(Stage::SoldOut)).await;
+        }
+        flow.call("offer", flow.own().enter(Stage::Reserved)).await;
+
+        let within = Duration::from_secs(flow.shared::<Settings>().pay_within_seconds.unwrap_or(900));
+        let end = match flow.until("checkout", within, |order| order.stage == Stage::Paying).await {
+            Ok(true) => {
+                let charged = flow.step("charge", async |id| ask(flow, "charge", id).await).attempts(4).await;
+                if charged == Ok(true) && flow.step("ship", async |id| ask(flow, "ship", id).await).await {
+                    flow.step("invoice", async |id| ask(flow, "invoice", id).await).await;
+                    Stage::Shipped
+                } else {
+                    // A charge without an answer may have been made, too.
+                    flow.step("refund", async |_| ask(flow, "refund", flow.id_of("charge")).await).await;
+                    Stage::Refunded
+                }
+            }
+            Ok(false) => Stage::Expired,
+            Err(_) => Stage::Cancelled,
+        };
+
+        flow.call("settle", stock().settle(order.into(), end == Stage::Shipped)).await;
+        flow.call("end", flow.own().enter(end)).await;
+    }
+
+    fn enter(&mut self, stage: Stage) {
+        if self.stage != Stage::Cancelled {
+            self.stage = stage;
         }
     }
 
-    #[route]
-    fn pay(&mut self, context: &mut Context) -> Result<(), String> {
+    #[route(allow = is_customer)]
+    fn pay(&mut self) -> Result<(), String> {
         if self.stage != Stage::Reserved {
             return Err("nothing is reserved for this order".to_owned());
         }
-        self.enter(context, Stage::Paid);
+        self.stage = Stage::Paying;
         Ok(())
     }
 
-    #[route]
+    #[route(allow = is_customer)]
     fn cancel(&mut self, context: &mut Context) -> Result<(), String> {
         self.open().ok_or("this order is not open")?;
-        self.enter(context, Stage::Cancelled);
+        self.stage = Stage::Cancelled;
+        context.cancel_run("fulfil");
         Ok(())
     }
 
-    #[route]
+    #[route(allow = is_customer)]
     fn show(&self) -> Self {
         self.clone()
     }
@@ -119,15 +157,34 @@ impl Order {
 }
 
 impl Order {
-    fn enter(&mut self, context: &mut Context, stage: Stage) {
-        self.stage = stage;
-        if self.open().is_none() {
-            context.cancel_timer("expiry");
-            context.send(Stock::to(&self.item).settle(context.key().to_owned(), stage == Stage::Paid));
-        }
+    fn is_customer(&self, context: &Context) -> bool {
+        context.visitor().is_some_and(|visitor| visitor.id() == self.user)
     }
 }
 
-fn main() -> std::process::ExitCode {
-    ringwork::program::run(Modules::default().entity::<Stock>().entity::<Order>())
+/// Returns whether the partner agrees. It acts once for each id, and refuses a charge that comes after its refund.
+async fn ask(flow: &Flow<Order>, action: &str, id: CallId) -> Result<bool, String> {
+    let Some(url) = flow.shared::<Settings>().partner_url.clone() else { return Ok(true) };
+    let sent_at = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+    let body = serde_json::json!({ "id": id, "order": flow.key(), "sent_at": sent_at });
+
+    let answer = flow.shared::<awc::Client>().post(format!("{url}/{action}")).send_json(&body).await;
+    match answer.map_err(|error| error.to_string())?.status().as_u16() {
+        200 => Ok(true),
+        409 => Ok(false),
+        status => Err(format!("the partner answers {status}")),
+    }
 }
+
+pub(crate) fn main() -> std::process::ExitCode {
+    let modules = Modules::default().entity::<Stock>().entity::<Order>().shared_settings::<Settings>("shop");
+    let modules = modules.shared(|| awc::Client::builder().disable_timeout().finish());
+    let modules = modules.public_files("/", include_folder!("shop-page"));
+    let modules = modules.public_files("/", &[("login.js", include_bytes!("rooms-page/login.js"))]);
+    let modules = modules.public_files("/", &[("page.css", include_bytes!("rooms-page/page.css"))]);
+    ringwork::program::run(modules)
+}
+
+#[cfg(test)]
+#[path = "../tests/examples/shop_tests.rs"]
+mod tests;

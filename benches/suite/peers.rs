@@ -11,6 +11,7 @@ mod plot;
 mod postgres;
 mod servers;
 mod sockets;
+mod workflows;
 
 use crate::node::{Cluster, PROTOBUF_PORT, Process};
 use crate::table::{self, Bar, Table, median};

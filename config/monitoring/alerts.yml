@@ -143,6 +143,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} leads groups of entities that cannot lose another voter."
           description: "Start the missing node, or replace it."
+      - alert: RingworkRunsStuck
+        expr: ringwork_entity_runs_stuck > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has runs of workflows that cannot go on."
+          description: "The command 'entities runs --stuck' says why."
       - alert: RingworkLinkLags
         expr: ringwork_replication_lag_seconds > 300
         for: 1m

@@ -144,6 +144,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_entity_runs_stuck{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_runs_stuck{job="ill"}', values: 2x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkRunsStuck", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_replication_lag_seconds{job="well"}', values: 290x600}
       - {series: 'ringwork_replication_lag_seconds{job="ill"}', values: 310x600}
     promql_expr_test:

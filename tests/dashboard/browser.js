@@ -252,6 +252,26 @@ test("collections are paged", async (context) => {
   await page.locator("#entities-elements").getByText("99", { exact: true }).waitFor();
 });
 
+test("a stuck run is shown and cancelled", async (context) => {
+  process.env.LEDGER_VERSION = "trip";
+  const node = await startProgram(process.env.LEDGER, "w1");
+  const start = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ name: HOSTILE, fault: "panic" }) };
+  assert.ok((await fetch(`${node.url}/trips/faulty/start_faulty`, start)).ok);
+
+  const page = await open(node, context);
+  page.on("dialog", (dialog) => dialog.accept());
+  await view(page, "Entities");
+  await page.locator("#entities-search select").selectOption("trips");
+  const runs = page.locator("#entities-runs");
+  for (let tries = 0; tries < 500 && !(await runs.getByText("has panicked").count()); tries++) await page.getByText("Stuck runs").click();
+
+  await runs.getByRole("button", { name: "Retry" }).click();
+  await runs.getByText("first", { exact: true }).waitFor();
+  await runs.getByRole("button", { name: "Cancel" }).click();
+  await runs.getByText("cancelled").waitFor();
+  assert.equal(await page.evaluate("window.ran"), undefined);
+});
+
 test("a call in quarantine is named", async (context) => {
   process.env.LEDGER_VERSION = "faulty";
   const ended = await startProgram(process.env.LEDGER, "q1");

@@ -22,7 +22,13 @@ mod seeds;
 mod shelf;
 mod shelf_scripts;
 mod shelf_seeds;
+#[allow(dead_code)] // its `main`
+#[path = "../../examples/shop.rs"]
+mod shop;
 mod stored;
+mod trip;
+mod trip_scripts;
+mod workflows;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

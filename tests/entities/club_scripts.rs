@@ -204,6 +204,67 @@ fn idle_watches_cost_no_calls() {
     });
 }
 
+/// Other limits may shrink, too.
+fn make_one(limit: &str) {
+    let is_one = |_| ringwork::core::knobs::bound(limit, 4) == 1;
+    assert!((0..100).inspect(|seed| ringwork::core::knobs::shrink(Some(*seed))).any(is_one));
+}
+
+#[test]
+fn full_feeds_lose_no_change() {
+    for limit in ["filtered topics", "waiting feeds"] {
+        let watch = async |clubs: Entities<Club>| {
+            let until_third = async |bytes| {
+                let mut watcher = clubs.at("a").large(bytes).watch().unwrap();
+                while !matches!(watcher.next().await, Ok((3, _))) {}
+            };
+            let say = async {
+                pause(2000).await;
+                clubs.at("a").say(String::new()).await.unwrap();
+            };
+            timeout(4 * SOON, join(join_all((0..5).map(until_third)), say)).await.unwrap();
+        };
+        passes(async move |cluster| {
+            make_one(limit);
+            join_all([1, 2, 3].map(|node| with(&cluster, node, watch))).await;
+        });
+    }
+}
+
+#[test]
+fn a_slow_follower_loses_no_event() {
+    let follow = async |clubs: Entities<Club>| {
+        let mut followers = [clubs.follow("a", None).await.unwrap(), clubs.follow("a", None).await.unwrap()];
+        for ids in [1..3, 3..40] {
+            for _ in ids.clone() {
+                join(clubs.at("a").say(String::new()).into_future(), pause(300)).await.0.unwrap();
+            }
+            for (id, follower) in ids.flat_map(|id| [(id, 0), (id, 1)]) {
+                assert_eq!(timeout(SOON, followers[follower].next()).await.unwrap().unwrap().id, id);
+            }
+        }
+    };
+    passes(async move |cluster| with(&cluster, 1, follow).await);
+}
+
+#[test]
+fn presence_takes_several_steps() {
+    for limit in ["rows in a report of presence", "rows in a step of presence"] {
+        passes(async move |cluster| {
+            let [leader, node, _] = voters(&cluster).await;
+            make_one(limit);
+            with(&cluster, node, async |clubs| clubs.at("a").set_cell(1).await.unwrap()).await;
+            ["a", "b", "c", "d", "e"].into_iter().for_each(|name| stay(&cluster, leader, name, 99_000));
+            pause(5000).await;
+
+            kill(&cluster, leader).await;
+            pause(30_000).await;
+            let visits = visits(&cluster, node).await;
+            assert_eq!(['+', '-'].map(|sign| visits.matches(sign).count()), [5, 5]);
+        });
+    }
+}
+
 #[test]
 fn watches_hold_under_faults() {
     let step = async |client: Client<Club>| {

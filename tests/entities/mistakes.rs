@@ -67,6 +67,26 @@ impl Other {
     fn gives(&self) -> Result<(), Plain> { Ok(()) } // error: add `#[derive(Serialize, Deserialize)]`
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Process;
+
+#[ringwork::entity("a")]
+#[rustfmt::skip]
+impl Process {
+    #[workflow]
+    async fn with_state(&mut self) {} // error: flow: &Flow<Self>
+    #[workflow]
+    async fn with_result(_flow: &Flow<Self>) -> u8 { 1 } // error: a workflow returns nothing
+    #[workflow]
+    async fn repeats(flow: &Flow<Self>) { for _ in 0..3 { flow.read("a", |_| ()).await } } // error: ("a", number)
+    #[workflow]
+    async fn twice(flow: &Flow<Self>) { flow.read("a", |_| ()).await; flow.read("a", |_| ()).await } // error: this name
+    #[workflow]
+    async fn races(flow: &Flow<Self>) { tokio::select!(() = flow.read("a", |_| ()) => ()) } // error: a race drops
+    #[workflow]
+    async fn timed(_flow: &Flow<Self>) { let _ = std::time::SystemTime::now(); } // error: read the clock in
+}
+
 fn main() {
     Modules::default().entity::<Misplaced>(); // error: put `#[ringwork::entity("name")]`
 }

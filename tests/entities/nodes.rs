@@ -455,6 +455,9 @@ fn the_examples_are_short() {
     };
     assert!(lines(include_str!("../../examples/bank.rs")) <= 40);
     assert!(lines(include_str!("../../examples/rooms.rs")) <= 140);
+
+    let workflow = include_str!("../../examples/shop.rs").split_once("#[workflow").unwrap().1;
+    assert!(workflow.lines().position(|line| line == "    }").unwrap() < 30);
 }
 
 #[test]

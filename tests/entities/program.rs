@@ -1,13 +1,18 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo` or `club`.
+//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop`.
 
 mod club;
 mod echo;
 mod faulty;
 mod probe;
 mod sized;
+mod trip;
+
+mod earlier_shop {
+    include!(concat!(env!("OUT_DIR"), "/earlier_shop.rs"));
+}
 
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
@@ -152,6 +157,9 @@ fn main() -> std::process::ExitCode {
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),
         Ok("club") => club::add(modules),
+        Ok("trip") => trip::add(modules),
+        Ok("corrected-trip") => modules.entity::<trip::Corrected>(),
+        Ok("earlier-shop") => return earlier_shop::main(),
         Ok("journal") => modules.entity::<sized::Journal>(),
         _ => sized::add(modules.entity::<Account>()),
     })

@@ -72,7 +72,7 @@ async fn tokens(cluster: &Cluster, node: u8) -> Result<Vec<u64>, EntityError> {
     cluster.at(node, async |client| client.at(KEY).show().await).await.unwrap().map(|probe| probe.tokens)
 }
 
-fn cut(cluster: &Cluster, node: u8, others: &[u8]) {
+pub(crate) fn cut(cluster: &Cluster, node: u8, others: &[u8]) {
     for other in others {
         cluster.world().around.network.cut(node, *other);
         cluster.world().around.network.cut(*other, node);

@@ -196,6 +196,7 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
         "examples/memory_chat.rs",
         "examples/auction.rs",
         "examples/shop.rs",
+        "tests/examples/shop_tests.rs",
         "examples/presence.rs",
         "tests/process/two_releases.rs",
     ];

@@ -1,4 +1,4 @@
-// The page of `rooms` in Chromium, with a real identity provider and a secured cluster of three nodes.
+// The pages of `rooms` and `shop` in Chromium, with a real identity provider and a secured cluster of three nodes.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -114,3 +114,30 @@ for (const [how, url] of [["directly", nodes[0].url], ["through nginx", `http://
     await Promise.all([ann.close(), bob.close()]);
   });
 }
+
+test("an order's page follows its workflow", async () => {
+  const { nodes: [node] } = await cluster(process.env.SHOP, 1, ["visitors.development_login=true"], false);
+  const page = await browser.newPage({ ignoreHTTPSErrors: true });
+  page.on("pageerror", assert.ifError);
+  await page.goto(node.url);
+  await enter(page, "Your name", "ann");
+  await node.ask("POST", "/stock/tea/add", null, { count: 5 });
+
+  for (const [button, end] of [["Cancel", "is cancelled"], ["Pay", "on its way"]]) {
+    await page.goto(node.url);
+    await page.getByText("5 in stock").waitFor();
+    await checkAccessibility(page);
+    await enter(page, "Packs", "2");
+    await page.getByText("is reserved").waitFor();
+    await checkAccessibility(page);
+
+    await node.stop("SIGKILL");
+    await node.start();
+    await page.getByRole("button", { name: button }).click();
+    await page.getByText(end).waitFor();
+  }
+
+  await page.getByText("Log out").click();
+  await enter(page, "Your name", "bob");
+  await page.getByText("no such order").waitFor();
+});

@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{collections, compare, middle, servers, sockets};
+use super::{collections, compare, middle, servers, sockets, workflows};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,11 +11,12 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 6] = ["calls", "collections", "ten-million", "before", "idle", "sockets"];
+pub const PARTS: [&str; 8] =
+    ["calls", "collections", "ten-million", "before", "idle", "sockets", "workflows", "sleeping"];
 const ENTITY_BYTES: usize = 1024;
 const IDLE_KEYS: [u64; 2] = [100_000, 1_000_000];
 /// Until then the receipts of the last calls are removed, and the store merges its files.
-const IDLE_AFTER: Duration = Duration::from_secs(180);
+pub const IDLE_AFTER: Duration = Duration::from_secs(180);
 /// Leaders move back to a node that has restarted within this time.
 const CALM: Duration = Duration::from_secs(5);
 
@@ -150,6 +151,13 @@ pub async fn measure(
     }
     if is_wanted("sockets") {
         sockets::measure(suite, &programs, table).await?;
+    }
+    let trips = Programs { ledger_version: "trip", ..programs.clone() };
+    if is_wanted("workflows") {
+        workflows::costs(suite, &trips, table).await?;
+    }
+    if is_wanted("sleeping") {
+        workflows::sleeping(suite, &trips, table).await?;
     }
     if is_wanted("idle") { idle(suite, &programs, table).await } else { Ok(()) }
 }

@@ -8,7 +8,7 @@ use crate::call::topic::GroupTopics;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
-use crate::store::placement::{self, APPLICATIONS_FEATURE, COLLECTIONS_FEATURE, GROUPS_MAX};
+use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_MAX, VISITORS_FEATURE};
 use crate::store::rows::Address;
 use futures_util::future::BoxFuture;
 use ringwork_core::clock::hybrid::HybridTime;
@@ -129,9 +129,14 @@ impl Caller {
         self.lacking(feature, self.members()).map_or(Ok(()), Err)
     }
 
-    pub(crate) fn require_applications(&self) -> Result<(), EntityError> {
-        self.support(APPLICATIONS_FEATURE)
-            .map_err(|outdated| EntityError::before_upgrade("visitors, watches and workflows", &outdated))
+    pub(crate) fn require_visitors(&self) -> Result<(), EntityError> {
+        self.support(VISITORS_FEATURE)
+            .map_err(|outdated| EntityError::before_upgrade("visitors and watches", &outdated))
+    }
+
+    pub(crate) fn require_workflows(&self) -> Result<(), EntityError> {
+        self.support(placement::WORKFLOWS_FEATURE)
+            .map_err(|outdated| EntityError::before_upgrade("workflows", &outdated))
     }
 
     pub(crate) fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
@@ -306,8 +311,10 @@ impl Caller {
         within: Duration,
     ) -> Result<Blob, EntityError> {
         let begun = self.node.clock.moment();
-        if task.is_for_applications() {
-            self.require_applications()?;
+        if task.is_for_workflows() {
+            self.require_workflows()?;
+        } else if matches!(task, Task::Visit(..) | Task::Changes { .. } | Task::Presence(_)) {
+            self.require_visitors()?;
         }
 
         let writes = task.writes();

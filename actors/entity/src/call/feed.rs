@@ -9,6 +9,7 @@ use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
 use bytes::Bytes;
+use ringwork_core::knobs;
 use ringwork_platform::locks::locked;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,8 @@ async fn next_changes(
     let own = caller.topics(group);
     let (only, added) = {
         let table = locked(&own.table);
-        let filters = may_filter && table.topics.len() <= FILTERED_TOPICS_MAX;
+        let filters =
+            may_filter && table.topics.len() <= knobs::bound("filtered topics", FILTERED_TOPICS_MAX);
         (filters.then(|| Vec::from_iter(table.topics.keys().map(|(hash, _)| *hash))), table.topics_added)
     };
 

@@ -132,7 +132,7 @@ impl Follower {
         let after = progress.last_id;
 
         if let Some((caller, address, _)) =
-            self.of_user.as_ref().filter(|it| it.0.require_applications().is_err())
+            self.of_user.as_ref().filter(|it| it.0.require_visitors().is_err())
         {
             let read = Read::Events { address: address.clone(), after };
             let page = caller.read::<Events>(caller.group_of(address), read).await;

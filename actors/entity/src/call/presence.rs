@@ -5,6 +5,7 @@ use crate::call::caller::Caller;
 use crate::call::protocol::{PresenceReport, Task};
 use crate::store::disk::GroupId;
 use bytes::Bytes;
+use ringwork_core::knobs;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
 use std::collections::btree_map::Entry;
@@ -58,7 +59,8 @@ fn take_changes(caller: &Caller, group: GroupId) -> Option<Vec<(Blob, bool)>> {
     let present = &mut *locked(&caller.topics(group).present);
     present.has_reporter = !present.subscriptions.is_empty() || !present.unreported.is_empty();
 
-    let rows = std::iter::from_fn(|| present.unreported.pop_first()).take(REPORT_ROWS_MAX);
+    let rows = std::iter::from_fn(|| present.unreported.pop_first())
+        .take(knobs::bound("rows in a report of presence", REPORT_ROWS_MAX));
     let changes = rows.map(|row| (Blob(row.clone()), present.subscriptions.contains_key(&row)));
     present.has_reporter.then(|| changes.collect())
 }

@@ -218,14 +218,10 @@ impl Task {
         }
     }
 
-    /// Whether it needs [`crate::store::placement::APPLICATIONS_FEATURE`].
-    pub(crate) fn is_for_applications(&self) -> bool {
+    pub(crate) fn is_for_workflows(&self) -> bool {
         matches!(
             self,
-            Self::Visit(..)
-                | Self::Changes { .. }
-                | Self::Presence(_)
-                | Self::ShowRuns(..)
+            Self::ShowRuns(..)
                 | Self::ControlRun(..)
                 | Self::Call(Call { identity: Identity::Awaited(_), .. })
         )

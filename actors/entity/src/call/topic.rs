@@ -2,6 +2,7 @@
 
 use crate::call::protocol::{Call, Content, Guest, Observed, Purpose, Task, Visit};
 use bytes::Bytes;
+use ringwork_core::knobs;
 use ringwork_core::wire::codec;
 use ringwork_http::visitors::quota::Quota;
 use ringwork_platform::locks::locked;
@@ -122,7 +123,7 @@ impl Subscriber {
 
     pub(crate) fn give(&self, read: &Arc<Shared>) {
         let mut inbox = locked(&self.inbox);
-        if !inbox.takes_shared || inbox.reads.len() >= PAGES_MAX {
+        if !inbox.takes_shared || inbox.reads.len() >= knobs::bound("pages for a subscriber", PAGES_MAX) {
             drop(inbox);
             return self.read_alone();
         }

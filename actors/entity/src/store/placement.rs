@@ -16,8 +16,10 @@ pub(crate) const GROUPS_MAX: usize = 256;
 /// rows, but a leader would ignore them.
 pub(crate) const COLLECTIONS_FEATURE: &str = "entity-collections";
 
-/// The feature of guards, watches, presence, the feed of changes, and workflows.
-pub(crate) const APPLICATIONS_FEATURE: &str = "entity-applications";
+/// The feature of guards, watches, presence, and the feed of changes.
+pub(crate) const VISITORS_FEATURE: &str = "entity-visitors";
+
+pub(crate) const WORKFLOWS_FEATURE: &str = "entity-workflows";
 
 /// A feature that ends with how often the versions of the program's entities have been raised.
 const VERSIONS: &str = "entity-versions-";

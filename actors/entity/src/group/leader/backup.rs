@@ -106,8 +106,12 @@ impl Leader {
                 if self.upgrade.is_err() && rows.iter().any(|(row, value)| needs_upgrade(row, value)) {
                     self.require_upgrade("the entities of this backup")?;
                 }
+                if rows.iter().any(|(row, _)| row.first() == Some(&rows::RUNS)) {
+                    self.local.caller.require_workflows()?;
+                    self.may_have_runs = true;
+                }
+
                 for (row, value) in rows {
-                    self.may_have_runs |= row.first() == Some(&rows::RUNS);
                     match *row {
                         [HORIZON, MESSAGE_RECEIPT] => {
                             self.receipts.raise_horizon(MESSAGE_RECEIPT, &value.0, &mut changes)

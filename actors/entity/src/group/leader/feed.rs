@@ -51,7 +51,9 @@ impl Feed {
         let first = missed.and_then(|missed| self.hashes.len().checked_sub(missed as usize));
 
         match first.map(|first| wanted(only.as_deref(), self.hashes.range(first..))) {
-            _ if self.waiting.len() >= WAITING_MAX => reply.send(Err(Fault::Busy)),
+            _ if self.waiting.len() >= knobs::bound("waiting feeds", WAITING_MAX) => {
+                reply.send(Err(Fault::Busy))
+            }
             Some(hashes) if hashes.is_empty() => {
                 self.waiting.push_back(Waiting { only, until: now + EVENTS_WAIT, reply })
             }

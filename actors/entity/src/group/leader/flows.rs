@@ -52,6 +52,7 @@ thread_local! {
 }
 
 /// Lets the attempts of a run begin when it is stored.
+#[derive(Clone, Copy)]
 pub(super) struct Commit {
     run: CallId,
     /// Of its activation, and within that.
@@ -70,6 +71,8 @@ struct Active {
     /// The run or the state of its key.
     has_changed: bool,
     is_ready: bool,
+    /// Those that have ended since its last turn.
+    commits: Vec<Commit>,
     commits_ended: u64,
     committed_at: Moment,
     alarm: Option<Pin<Box<Sleep>>>,
@@ -142,7 +145,7 @@ impl Leader {
         });
         self.flows.activations += 1;
         let (number, committed_at) = (self.flows.activations, self.now());
-        let (execution, has_changed, is_ready, commits_ended, alarm) = Default::default();
+        let (execution, has_changed, is_ready, commits, commits_ended, alarm) = Default::default();
         let active = Active {
             number,
             job,
@@ -151,6 +154,7 @@ impl Leader {
             execution,
             has_changed,
             is_ready,
+            commits,
             commits_ended,
             committed_at,
             alarm,
@@ -179,6 +183,9 @@ impl Leader {
         {
             let Some(mut active) = self.flows.active.remove(&id) else { continue };
             active.is_ready = false;
+            std::mem::take(&mut active.commits)
+                .into_iter()
+                .for_each(|commit| self.take_commit(&mut active, commit));
             match self.turn(&mut active, may_begin).inspect_err(|error| self.rescan_later(error)) {
                 Ok(true) => _ = self.flows.active.insert(id, active),
                 _ => self.jobs.end_run(&active.accounts),
@@ -187,11 +194,20 @@ impl Leader {
     }
 
     pub(super) fn end_commit(&mut self, commit: Commit) {
+        if let Some(active) =
+            self.flows.active.get_mut(&commit.run).filter(|it| it.number == commit.numbers.0)
+        {
+            active.commits.push(commit);
+            self.flows.wake(commit.run);
+        }
+    }
+
+    /// Its age is checked in the turn that begins the attempts, because the process can be paused before that.
+    fn take_commit(&mut self, active: &mut Active, commit: Commit) {
         let now = self.now();
-        let Some(active) = self.flows.active.get_mut(&commit.run).filter(|it| it.number == commit.numbers.0)
-        else {
+        if active.number != commit.numbers.0 {
             return;
-        };
+        }
         if commit.asked_at.is_some_and(|at| at + COMMIT_COUNTS_FOR < now) {
             return self.pending.defer(Deferred::Run(Commit { asked_at: None, ..commit }));
         }
@@ -211,7 +227,6 @@ impl Leader {
             self.flows.activations += 1;
             (active.number, active.commits_ended, active.has_changed) = (self.flows.activations, 0, true);
         }
-        self.flows.wake(commit.run);
     }
 
     /// The inner error says why this program cannot continue the run.
@@ -226,7 +241,8 @@ impl Leader {
         else {
             let (node, name) = (&self.local.node.name, workflow_of(&active.job).unwrap_or_default());
             return Ok(Err(format!(
-                "node {node} lacks version {} of the workflow {name}. Finish the deploy; after a rename, add `#[formerly]`",
+                "node {node} lacks version {} of the workflow {name}. Finish the deploy; \
+                 after a rename, add `#[formerly]`",
                 run.last_version
             )));
         };
@@ -326,14 +342,16 @@ impl Leader {
             (progress.entries[*place].record.end.as_ref().map_or(usize::MAX, |end| end.number), *place)
         });
         places.dedup();
-        for entry in places.into_iter().map(|place| &progress.entries[place]) {
+        for (place, entry) in places.into_iter().map(|place| (place, &progress.entries[place])) {
             let row = address.element(run.collection(), entry.name.as_bytes());
             if planted(Mutant::RecordReplySeparately)
                 && entry.record.kind == AwaitKind::Call
                 && entry.record.end.is_some()
+                && self.pending.get(&row)?.is_some()
             {
-                self.pending.write([(row.clone(), None)].into());
-                self.pending.cut();
+                self.pending.write([(row, None)].into());
+                progress.changed.push(place);
+                continue;
             }
             self.pending.write([(row, Some(stored(&entry.record)?.into()))].into());
         }

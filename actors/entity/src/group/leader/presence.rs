@@ -9,6 +9,7 @@ use crate::error::EntityError;
 use crate::store::rows::{Address, PRESENT, between, join};
 use crate::store::view::Changes;
 use bytes::Bytes;
+use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
@@ -145,7 +146,10 @@ impl Leader {
     pub(super) fn tell_presence(&mut self, now: Moment) -> Result<(), EntityError> {
         self.sessions.end_silent_ones(now);
         if let Some(first) = self.sessions.cursor.clone().filter(|_| now >= self.sessions.complete_at) {
-            let rows = self.pending.stored.keys(&between(first, join(&[&[PRESENT + 1]])), STEP_ROWS_MAX)?;
+            let rows = self.pending.stored.keys(
+                &between(first, join(&[&[PRESENT + 1]])),
+                knobs::bound("rows in a step of presence", STEP_ROWS_MAX),
+            )?;
             self.sessions.cursor = rows.last().map(|last| join(&[last, &[0]]));
             for row in rows {
                 self.sessions.compare(now, row);

@@ -86,7 +86,7 @@ impl Leader {
         job: &Job,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        self.local.caller.require_applications()?;
+        self.local.caller.require_workflows()?;
         let foreign = || {
             EntityError::Failed("a key runs the workflows of its own entity: use `Self::later()`".to_owned())
         };
