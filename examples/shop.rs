@@ -110,8 +110,8 @@ impl Order {
             Err(_) => Stage::Cancelled,
         };
 
-        flow.call("settle", stock().settle(order.into(), end == Stage::Shipped)).await;
         flow.call("end", flow.own().enter(end)).await;
+        flow.call("settle", stock().settle(order.into(), end == Stage::Shipped)).await;
     }
 
     fn enter(&mut self, stage: Stage) {
@@ -171,7 +171,7 @@ async fn ask(flow: &Flow<Order>, action: &str, id: CallId) -> Result<bool, Strin
     let answer = flow.shared::<awc::Client>().post(format!("{url}/{action}")).send_json(&body).await;
     match answer.map_err(|error| error.to_string())?.status().as_u16() {
         200 => Ok(true),
-        409 => Ok(false),
+        409 if action != "refund" => Ok(false),
         status => Err(format!("the partner answers {status}")),
     }
 }

@@ -47,6 +47,11 @@ impl Trip {
         context.run(&token.to_string(), Self::later().travel(token, hotel));
     }
 
+    #[route]
+    fn start_later(&mut self, context: &mut Context) {
+        context.set_timer("start", 5 * SECOND, Self::later().start_faulty("r".into(), "fail".into()));
+    }
+
     /// Moves a random price from the hotel to this key, or back if it is cancelled.
     #[workflow]
     async fn travel(flow: &Flow<Self>, token: u64, hotel: String) {
@@ -74,7 +79,8 @@ impl Trip {
         context.cancel_run(&token.to_string());
     }
 
-    fn close(&mut self, context: &mut Context) {
+    async fn close(&mut self, context: &mut Context) {
+        tokio::time::sleep(SECOND).await;
         context.delete();
     }
 
@@ -91,10 +97,13 @@ impl Trip {
     #[workflow]
     async fn faulty(flow: &Flow<Self>, fault: String) {
         flow.call("first", flow.own().book(1, 0)).await;
-        let work = async |_| match &*fault {
-            "fail" => Err("<b>no</b>".to_owned()),
+        let work = async |id| match &*fault {
+            "fail" => outside(0, "work", id, 0).await.and(Err(format!("<b>no</b> for {id}"))),
             "hang" => std::future::pending().await,
-            "abort" => std::process::abort(),
+            "abort" => {
+                tokio::time::sleep(SECOND).await;
+                std::process::abort()
+            }
             _ => panic!("as asked"),
         };
         flow.step::<()>("work", work).within(600 * SECOND).await;

@@ -226,3 +226,33 @@ fn hanging_steps_delay_no_other_workflow() {
         assert_eq!(client.runs("2999").await.unwrap().len(), 1);
     });
 }
+
+#[test]
+fn a_deleted_key_stays_deleted() {
+    passes(async |client| {
+        // The call of the run waits behind this one.
+        client.at("a").start(1, "a".into()).await.unwrap();
+        client.at("a").close().await.unwrap();
+        pause(5000).await;
+        assert_eq!(client.at("a").bookings().await.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_new_leader_tries_once_more() {
+    let script = async |cluster: Cluster| {
+        with(&cluster, 1, async |trips| trips.at("a").start_faulty("r".into(), "fail".into()).await.unwrap())
+            .await;
+        for hour in 0..50 {
+            cluster.world().machine(1).clock.set_skew_ms(hour * 3_600_000);
+            pause(3000).await;
+        }
+        assert_eq!(ATTEMPTS.take().len(), 32);
+
+        kill(&cluster, 1).await;
+        cluster.world().start(1);
+        pause(20_000).await;
+        assert_eq!(ATTEMPTS.take().len(), 1);
+    };
+    assert_eq!(run_script(NodeBuilder::entity::<Trip>, 1, script), [""; 0]);
+}

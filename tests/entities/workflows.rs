@@ -96,8 +96,8 @@ fn mistakes_say_what_to_write() {
     }
 }
 
-#[test]
-fn a_replay_keeps_the_order_of_branches() {
+#[actix_rt::test]
+async fn a_replay_keeps_the_order_of_branches() {
     for count in [3, 200] {
         let mut test = started(Notes::later().branches(count), Ok(1));
         assert_eq!(
@@ -158,4 +158,37 @@ fn operators_retry_and_cancel() {
     run(&node, "entities cancel trips fail r --force").unwrap();
     assert_eq!(run(&node, "entities runs trips"), Ok(String::new()));
     assert!(run(&node, "entities retry trips fail r").unwrap_err().contains("has no run"));
+}
+
+#[test]
+fn a_restored_timer_gives_the_same_ids() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let nodes = directories
+        .each_ref()
+        .map(|it| launch(it.path()).variable("LEDGER_VERSION", "trip").attempt().unwrap());
+    let backup = directories[0].path().join("backup").display().to_string();
+    nodes[0].ask("POST", "/trips/a/start_later", "{}");
+    run(&nodes[0], &format!("backup {backup}")).unwrap();
+    run(&nodes[1], &format!("restore {backup}")).unwrap();
+
+    let [first, second] = nodes.each_ref().map(|node| {
+        wait_for(node, "entities runs", "</b> for");
+        shown(node, "trips", "a")["runs"][0]["awaits"][1]["outcome"].clone()
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
+fn a_step_that_aborts_is_quarantined() {
+    let directory = tempfile::tempdir().unwrap();
+    let launch = launch(directory.path()).variable("LEDGER_VERSION", "trip");
+    let mut node = launch.attempt().unwrap();
+    start_faulty(&node, "abort");
+    node.wait().unwrap();
+
+    let node = launch.attempt().unwrap();
+    wait_for(&node, "entities runs --stuck", "quarantine");
+    assert!(shown(&node, "trips", "abort")["runs"][0]["due_ms"].is_u64(), "a quarantine can end by itself");
+    start_faulty(&node, "fail");
+    wait_for(&node, "entities runs", "</b> for");
 }

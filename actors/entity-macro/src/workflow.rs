@@ -124,7 +124,9 @@ impl Block<'_> {
                     }
                 }
                 // A closure may be the work of a step, and a function can be called from one.
-                ([.., "async" | "move", "|"] | [.., "fn"] | [.., "step", _], _) => return Ok(()),
+                ([.., "async" | "move" | "=" | ",", "|"] | ["|"] | [.., "fn"] | [.., "step", _], _) => {
+                    return Ok(());
+                }
                 ([.., "for" | "while" | "loop"], _) => is_loop = true,
                 (_, TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace => {
                     self.inner(&group.stream(), std::mem::take(&mut is_loop)).check(group.stream())?;

@@ -254,7 +254,14 @@ impl<E: Registered> FlowTest<E> {
                 }
                 (Schedule::Run(_), None) => {
                     let (started_ms, first_version) = (self.world.now_ms(), Self::workflow(&job).version);
-                    let run = Run { name, id: job.id(), started_ms, first_version, ..Run::default() };
+                    let run = Run {
+                        name,
+                        id: job.id(),
+                        origin: job.id(),
+                        started_ms,
+                        first_version,
+                        ..Run::default()
+                    };
                     self.runs.push(Started { job, run, records: Vec::new(), execution: None, due_ms: 0 });
                 }
                 _ => {}

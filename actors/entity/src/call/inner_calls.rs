@@ -166,7 +166,7 @@ impl Origin {
         let is_inner = matches!(&call.identity, Identity::Once(name, _) if name.starts_with(INNER));
         let name = match &call.identity {
             Identity::Read => return None,
-            Identity::Call(id) | Identity::Message(id) | Identity::Foreign(id) | Identity::Awaited(id) => {
+            Identity::Call(id) | Identity::Message(id) | Identity::Foreign(id) | Identity::Awaited(id, _) => {
                 id.to_string()
             }
             Identity::Timer(job) => job.id().to_string(),

@@ -223,7 +223,7 @@ impl Task {
             self,
             Self::ShowRuns(..)
                 | Self::ControlRun(..)
-                | Self::Call(Call { identity: Identity::Awaited(_), .. })
+                | Self::Call(Call { identity: Identity::Awaited(..), .. })
         )
     }
 
@@ -385,7 +385,8 @@ pub(crate) enum Identity {
     Foreign(CallId),
     Timer(Box<Job>),
     /// The call of a run. It is like a message, but its receipt keeps the reply, also an `Err`.
-    Awaited(CallId),
+    /// A call to the own key also names the run, and ends with it.
+    Awaited(CallId, Option<CallId>),
 }
 
 /// Events as JSON. Their ids follow `after` without a gap.

@@ -33,6 +33,8 @@ pub(crate) struct Run {
     pub(crate) name: String,
     /// That of its job.
     pub(crate) id: CallId,
+    /// The ids of its steps derive from this. A job that starts the run again after a restore gives it the same one.
+    pub(crate) origin: CallId,
     pub(crate) started_ms: u64,
     /// Of the workflow: at the start, and the highest that has run it.
     pub(crate) first_version: u32,

@@ -1,8 +1,9 @@
 //! The kinds of awaits, without their types.
 
 use super::host::{Attempt, Outbound};
-use super::journal::{Claim, Open};
+use super::journal::Claim;
 use super::recordable;
+use crate::call::protocol::TOO_OLD;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
@@ -21,6 +22,8 @@ const PAUSE_MS_MIN: u64 = 1000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 /// While a key cannot be reached, the attempts of a call do not count beyond this, so its pauses stay short.
 const OUTAGE_ATTEMPTS_MAX: u32 = 4;
+const OUTAGE_MS_MAX: u64 = 3_600_000;
+const EXPIRED: &str = "it is too old to tell whether it has taken effect; 'entities retry' makes it again";
 const ERROR_BYTES_MAX: usize = 500;
 
 #[derive(Clone, Copy, Default)]
@@ -38,9 +41,10 @@ impl Claim<'_> {
         poll_fn(|context| {
             let is_due = self.entry().record.due_ms <= self.journal.host.now_ms();
             let over = is_over(is_due);
-            self.progress()
-                .open
-                .insert(self.place, Open { blocked: over.is_none().then(|| context.waker().clone()) });
+            match over {
+                Some(_) => self.progress().blocked.remove(&self.place),
+                None => self.progress().blocked.insert(self.place, context.waker().clone()),
+            };
             over.map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -123,14 +127,21 @@ impl Claim<'_> {
         .await;
     }
 
-    /// Makes the next attempt when it is due.
+    /// Waits until the next attempt is due.
+    async fn pause(&self) {
+        if self.entry().record.failure.is_some() {
+            self.progress().failed.insert(self.place);
+            self.block(|is_due| (is_due || self.failures() == 0).then_some(())).await;
+        }
+    }
+
     async fn attempt<T>(&self, work: impl Future<Output = T>) -> T {
-        self.block(|is_due| (is_due || self.failures() == 0).then_some(())).await;
+        // A unit test never yields to a runtime, which would renew its budget.
         self.progress().attempts += 1;
-        let _turn = self.journal.turns.acquire().await;
+        let _turn = tokio::task::unconstrained(self.journal.turns.acquire()).await;
 
         // After a pause, another node may lead.
-        let has_paused = self.failures() > 0;
+        let has_paused = self.entry().record.failure.is_some();
         self.progress().wants_commit |= has_paused;
         self.commit().await;
         self.or_stop(Ok(())).await;
@@ -156,19 +167,37 @@ impl Claim<'_> {
                 self.require_room(call.action.body.len()).await;
                 self.change(|record| record.message = Some(Box::new((host.new_id(), call.action.clone()))));
             }
-            let (id, action) = self.entry().record.message.as_deref().cloned().unzip();
+            let (mut id, action) = self.entry().record.message.as_deref().cloned().unzip();
             call.action = action.unwrap_or(call.action);
 
             loop {
-                match (self.attempt(host.call(&call, id)).await, self.failures() + 1) {
-                    (Ok(reply), _) => return self.end(Some(reply)).await,
-                    (Err(error @ (EntityError::Refused(_) | EntityError::Unknown)), attempts) => {
-                        self.note_failure(error.to_string(), attempts.min(OUTAGE_ATTEMPTS_MAX));
-                    }
-                    (Err(error), attempts) => self.note_failure(error.to_string(), attempts),
+                self.pause().await;
+                if self.failures() == 0
+                    && self.entry().record.failure.take_if(|it| it.error == EXPIRED).is_some()
+                {
+                    id = Some(host.new_id());
+                    self.change(|record| record.message = id.map(|id| Box::new((id, call.action.clone()))));
+                }
+
+                match self.attempt(host.call(&call, id)).await {
+                    Ok(reply) => return self.end(Some(reply)).await,
+                    Err(error) => self.note_failed_call(error),
                 }
             }
         })
+    }
+
+    fn note_failed_call(&self, error: EntityError) {
+        let is_recent =
+            self.journal.host.now_ms() < self.entry().record.begun_ms.saturating_add(OUTAGE_MS_MAX);
+        let most = match &error {
+            EntityError::Failed(why) if why == TOO_OLD => {
+                return self.note_failure(EXPIRED.to_owned(), ATTEMPTS_MAX);
+            }
+            EntityError::Refused(_) | EntityError::Unknown if is_recent => OUTAGE_ATTEMPTS_MAX,
+            _ => u32::MAX,
+        };
+        self.note_failure(error.to_string(), most.min(self.failures() + 1));
     }
 
     pub(super) fn step<'a, 'b: 'a>(
@@ -201,6 +230,7 @@ impl Claim<'_> {
         let (journal, name) = (self.journal, self.entry().name.clone());
         let id = journal.id_of(&name);
         while rules.attempts.is_none_or(|most| self.failures() < most) {
+            self.pause().await;
             let mut running = journal.host.step(&name, id, within, work(id));
             let marked = poll_fn(|context| {
                 journal.current_step.set(Some(self.place));

@@ -33,6 +33,7 @@ pub(crate) enum Turn {
 pub(crate) struct Waits {
     pub(crate) due_ms: u64,
     pub(crate) has_condition: bool,
+    pub(crate) is_stuck: bool,
     /// Of the one that has failed most often: its attempts, and its error.
     pub(crate) failure: Option<(u32, String)>,
 }
@@ -108,10 +109,10 @@ impl Execution {
         let (mut progress, now_ms) = (self.journal.progress.borrow_mut(), self.journal.host.now_ms());
 
         let due = progress
-            .open
+            .blocked
             .iter()
             .filter(|(place, _)| has_changed || progress.entries[**place].record.due_ms <= now_ms);
-        due.filter_map(|(_, open)| open.blocked.as_ref()).for_each(Waker::wake_by_ref);
+        due.for_each(|(_, waker)| waker.wake_by_ref());
         if progress.commits_ended < commits_ended {
             progress.commits_ended = commits_ended;
             std::mem::take(&mut progress.committing).into_values().for_each(Waker::wake);
@@ -145,18 +146,17 @@ impl Execution {
 
     pub(crate) fn waits(&self) -> Waits {
         let progress = self.journal.progress.borrow();
-        let blocked = progress.open.iter().filter(|(_, open)| open.blocked.is_some());
-        let failed =
-            progress.open_entries().filter_map(|entry| Some((entry, entry.record.failure.as_ref()?)));
+        let blocked = || progress.blocked.keys().map(|place| &progress.entries[*place].record);
+        let failed = progress.failed.iter().map(|place| &progress.entries[*place]);
+        let worst = failed
+            .filter_map(|entry| Some((entry, entry.record.failure.as_ref()?)))
+            .max_by_key(|(_, it)| it.attempts);
+
         Waits {
-            due_ms: blocked
-                .map(|(place, _)| progress.entries[*place].record.due_ms)
-                .min()
-                .unwrap_or(u64::MAX),
-            has_condition: progress.open_entries().any(|entry| entry.record.kind == AwaitKind::Until),
-            failure: failed
-                .max_by_key(|(_, it)| it.attempts)
-                .map(|(entry, it)| (it.attempts, format!("{}: {}", entry.label(), it.error))),
+            due_ms: blocked().map(|record| record.due_ms).min().unwrap_or(u64::MAX),
+            has_condition: blocked().any(|record| record.kind == AwaitKind::Until),
+            is_stuck: worst.is_some_and(|(entry, _)| entry.record.due_ms == u64::MAX),
+            failure: worst.map(|(entry, it)| (it.attempts, format!("{}: {}", entry.label(), it.error))),
         }
     }
 

@@ -64,6 +64,7 @@ pub(crate) type Receivers = Rc<RefCell<BTreeMap<Address, Weak<Semaphore>>>>;
 pub(crate) struct NodeHost {
     pub(crate) caller: Arc<Caller>,
     pub(crate) address: Address,
+    pub(crate) run: CallId,
     pub(crate) shared: SharedValues,
     pub(crate) elements: Rc<View>,
     /// The leader renews it before the run's next turn.
@@ -120,7 +121,13 @@ impl Host for NodeHost {
             let (places, group) = (self.places_at(&address), self.caller.group_of(&address));
             let _place = timeout(WITHIN, places.acquire()).await.map_err(|_| EntityError::overloaded())?;
 
-            let call = Call::new(address, name, body, id.map_or(Identity::Read, Identity::Awaited));
+            let own_run = (address == self.address).then_some(self.run);
+            let call = Call::new(
+                address,
+                name,
+                body,
+                id.map_or(Identity::Read, |id| Identity::Awaited(id, own_run)),
+            );
             self.caller.run(group, Task::Call(call), WITHIN_MAX).await
         })
     }

@@ -9,7 +9,7 @@ use ringwork_core::module::item::order::Ordered;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::problem::quoted;
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::{pending, poll_fn};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -30,12 +30,6 @@ pub(crate) struct Entry {
     is_claimed: bool,
 }
 
-/// An await without a result. A blocked one waits for a time, a condition or a cancellation.
-#[derive(Default)]
-pub(super) struct Open {
-    pub(super) blocked: Option<Waker>,
-}
-
 #[derive(Default)]
 pub(crate) struct Progress {
     /// Their places name them below.
@@ -45,7 +39,10 @@ pub(crate) struct Progress {
     /// The places that have to be stored.
     pub(crate) changed: Vec<usize>,
     pub(crate) has_stored: bool,
-    pub(super) open: BTreeMap<usize, Open>,
+    /// The awaits without a result. Of these: those that have failed, and those that wait for a time or a change.
+    pub(super) open: BTreeSet<usize>,
+    pub(super) failed: BTreeSet<usize>,
+    pub(super) blocked: BTreeMap<usize, Waker>,
     /// The steps and calls that run, or wait for their turn; and those that run.
     pub(super) attempts: usize,
     pub(crate) attempts_begun: usize,
@@ -88,7 +85,7 @@ impl Progress {
     }
 
     pub(crate) fn open_entries(&self) -> impl Iterator<Item = &Entry> {
-        self.open.keys().map(|place| &self.entries[*place])
+        self.open.iter().map(|place| &self.entries[*place])
     }
 }
 
@@ -108,11 +105,12 @@ impl Journal {
         self.mistake.borrow_mut().get_or_insert(why);
     }
 
-    /// It has the time of the run's id.
+    /// It has the time of the run's origin.
     pub(super) fn id_of(&self, name: &str) -> CallId {
-        let run = self.run.borrow().id.ordered();
-        let hash = xxhash_rust::xxh3::xxh3_64(&[&run, name.as_bytes()].concat());
-        CallId::take(&mut &[&run[..8], &hash.to_be_bytes()].concat()[..]).unwrap_or_default()
+        let run = self.run.borrow();
+        let whole = (run.origin, self.host.key().to_owned(), run.name.clone(), name.to_owned()).ordered();
+        let hash = xxhash_rust::xxh3::xxh3_64(&whole);
+        CallId::take(&mut &[&whole[..8], &hash.to_be_bytes()].concat()[..]).unwrap_or_default()
     }
 
     pub(super) fn claim(&self, name: String, kind: AwaitKind) -> Claim<'_> {
@@ -207,7 +205,7 @@ impl Claim<'_> {
             progress.replaying.remove(&turn);
             match end {
                 Some(_) => progress.replayed = progress.replayed.max(turn + 1),
-                None => _ = progress.open.insert(self.place, Open::default()),
+                None => _ = progress.open.insert(self.place),
             }
             Poll::Ready(())
         })
@@ -243,6 +241,7 @@ impl Claim<'_> {
         let mut progress = self.progress();
         progress.ended += 1;
         progress.open.remove(&self.place);
+        progress.failed.remove(&self.place);
         self.has_ended.set(true);
         value
     }

@@ -203,7 +203,7 @@ impl Leader {
             return Err(backup::unfinished_restore().into());
         }
         if self.now() > deadline
-            || self.holds_messages() && matches!(call.identity, Identity::Message(_) | Identity::Awaited(_))
+            || self.holds_messages() && matches!(call.identity, Identity::Message(_) | Identity::Awaited(..))
         {
             return Err(Fault::Busy);
         }

@@ -43,6 +43,7 @@ const YOUNG_FOR: Duration = Duration::from_secs(1);
 /// The records of a longer run are left to the sweep.
 const REMOVED_RECORDS_MAX: usize = 32;
 const HELD_BACK_MS: u64 = 1000;
+const BARRED_MS: u64 = 30_000;
 const ALARM_MS_MAX: u64 = 1000;
 const INTERRUPTED_AWAITS_MAX: usize = 200;
 
@@ -118,7 +119,7 @@ impl Flows {
 }
 
 fn stuck(why: String) -> Waits {
-    Waits { due_ms: u64::MAX, has_condition: false, failure: Some((0, why)) }
+    Waits { due_ms: u64::MAX, has_condition: false, is_stuck: true, failure: Some((0, why)) }
 }
 
 impl Leader {
@@ -138,6 +139,7 @@ impl Leader {
         let host = Rc::new(NodeHost {
             caller: self.local.caller.clone(),
             address,
+            run: id,
             shared: self.shared.clone(),
             elements: self.pending.elements.clone(),
             state: Default::default(),
@@ -183,9 +185,15 @@ impl Leader {
         {
             let Some(mut active) = self.flows.active.remove(&id) else { continue };
             active.is_ready = false;
-            std::mem::take(&mut active.commits)
-                .into_iter()
-                .for_each(|commit| self.take_commit(&mut active, commit));
+            for commit in std::mem::take(&mut active.commits) {
+                match may_begin {
+                    true => self.take_commit(&mut active, commit),
+                    false => active
+                        .commits
+                        .push(Commit { asked_at: commit.asked_at.or(Some(self.now())), ..commit }),
+                }
+            }
+
             match self.turn(&mut active, may_begin).inspect_err(|error| self.rescan_later(error)) {
                 Ok(true) => _ = self.flows.active.insert(id, active),
                 _ => self.jobs.end_run(&active.accounts),
@@ -247,8 +255,12 @@ impl Leader {
             )));
         };
 
+        // The program may have been corrected, so what has had all its attempts gets one more.
+        let mut records = self.records(address, run)?;
+        let exhausted = records.iter_mut().filter(|(_, it)| it.failure.is_some() && it.due_ms == u64::MAX);
+        exhausted.for_each(|(_, record)| record.due_ms = 0);
+
         // A run that has just begun has just been committed. Otherwise a majority has to confirm this leader.
-        let records = self.records(address, run)?;
         let is_new = records.is_empty()
             && self.now_ms().abs_diff(run.started_ms) < COMMIT_COUNTS_FOR.as_millis() as u64;
         let journal = Journal::new(active.host.clone(), run.clone(), records);
@@ -286,17 +298,18 @@ impl Leader {
         let Some((mut execution, workflow, digest)) = active.execution.take() else { return Ok(false) };
         let marked = MethodCall::new(address.entity(), address.key().as_bytes(), workflow.name, digest);
         if let Err(barred) = self.local.node.admit(marked) {
-            let due_ms = if barred.is_brief { self.now_ms() + HELD_BACK_MS } else { u64::MAX };
+            // A quarantine can also end by itself.
+            let due_ms = self.now_ms() + if barred.is_brief { HELD_BACK_MS } else { BARRED_MS };
             return self.suspend(
                 active,
                 changed.unwrap_or(execution.journal.run.take()),
-                Waits { due_ms, ..stuck(barred.why) },
+                Waits { due_ms, is_stuck: !barred.is_brief, ..stuck(barred.why) },
             );
         }
 
         // The end of the execution runs the author's destructors, so it has the mark, too.
         let mark = Mark::set(marked, Patience::TakenOver);
-        let turn = execution.turn(changed, if may_begin { active.commits_ended } else { 0 });
+        let turn = execution.turn(changed, active.commits_ended);
         let (journal, waits) = (execution.journal.clone(), execution.waits());
         match turn {
             Turn::Busy => active.execution = Some((execution, workflow, digest)),
@@ -342,12 +355,12 @@ impl Leader {
             (progress.entries[*place].record.end.as_ref().map_or(usize::MAX, |end| end.number), *place)
         });
         places.dedup();
-        for (place, entry) in places.into_iter().map(|place| (place, &progress.entries[place])) {
+        for (place, entry) in places.iter().map(|&place| (place, &progress.entries[place])) {
             let row = address.element(run.collection(), entry.name.as_bytes());
             if planted(Mutant::RecordReplySeparately)
                 && entry.record.kind == AwaitKind::Call
                 && entry.record.end.is_some()
-                && self.pending.get(&row)?.is_some()
+                && places.len() == 1
             {
                 self.pending.write([(row, None)].into());
                 progress.changed.push(place);
@@ -393,11 +406,10 @@ impl Leader {
     fn suspend(&mut self, active: &Active, mut run: Run, waits: Waits) -> Result<bool, EntityError> {
         let (address, now_ms) = (&active.host.address, self.now_ms());
         let mut job = counted(woken(&active.job, now_ms));
-        (run.has_condition, run.is_stuck) = (waits.has_condition, false);
+        (run.has_condition, run.is_stuck) = (waits.has_condition, waits.is_stuck);
 
         if let Some((attempts, why)) = waits.failure {
-            job = (1..attempts).fold(job, |job, _| counted(job)).failed(now_ms, &why);
-            run.is_stuck = waits.due_ms == u64::MAX || attempts >= ATTEMPTS_MAX;
+            job = (1..attempts.min(ATTEMPTS_MAX)).fold(job, |job, _| counted(job)).failed(now_ms, &why);
             self.local.counters.run_failures.fetch_add(1, Relaxed);
             let (entity, key) = address.parts();
             tracing::warn!(entity, key, run = run.name, is_stuck = run.is_stuck, why, "a run has failed");

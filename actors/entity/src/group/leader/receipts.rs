@@ -77,8 +77,11 @@ impl Leader {
                 let Some(receipt) = self.pending.get(&address.once_receipt(name))? else { return Ok(None) };
                 return Ok(Some(receipt.strip_prefix(digest).ok_or(EntityError::Conflict)?.into()));
             }
+            Identity::Awaited(_, Some(run)) if !self.has_job_in(&address.message(*run), *run)? => {
+                return Ok(Some(Blob::default()));
+            }
             Identity::Call(id) => rows::call_receipt(*id),
-            Identity::Message(id) | Identity::Awaited(id) => address.message_receipt(*id),
+            Identity::Message(id) | Identity::Awaited(id, _) => address.message_receipt(*id),
         };
 
         let horizon = &self.receipts.horizons[&row[0]];
@@ -103,7 +106,7 @@ impl Leader {
             }
             Identity::Read | Identity::Timer(_) => return Ok(()),
             Identity::Call(id) => (rows::call_receipt(*id), reply.0.clone(), None),
-            Identity::Awaited(id) => (address.message_receipt(*id), reply.0.clone(), None),
+            Identity::Awaited(id, _) => (address.message_receipt(*id), reply.0.clone(), None),
             Identity::Message(id) => (address.message_receipt(*id), Bytes::new(), None),
             Identity::Once(name, digest) => {
                 (address.once_receipt(name), join(&[digest, reply]), Some(ONCE_KEPT_MS))

@@ -2,7 +2,8 @@
 
 use super::Leader;
 use crate::call::flow::Workflow;
-use crate::call::protocol::Control;
+use crate::call::method::SET;
+use crate::call::protocol::{Call, Control, Identity};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::parse;
@@ -81,7 +82,7 @@ impl Leader {
 
     pub(super) fn add_run(
         &mut self,
-        address: &Address,
+        Call { address, identity, .. }: &Call,
         entity: &str,
         job: &Job,
         changes: &mut Changes,
@@ -99,8 +100,21 @@ impl Leader {
                 "the run {name:?} of this key has not ended; choose another name"
             )));
         }
-        let run =
-            Run { name, id, started_ms, first_version: version, last_version: version, ..Run::default() };
+
+        let origin = match identity {
+            Identity::Timer(timer) => timer.id(),
+            Identity::Message(id) | Identity::Foreign(id) | Identity::Awaited(id, _) => *id,
+            Identity::Read | Identity::Call(_) | Identity::Once(..) => id,
+        };
+        let run = Run {
+            name,
+            id,
+            origin,
+            started_ms,
+            first_version: version,
+            last_version: version,
+            ..Run::default()
+        };
         self.may_have_runs = true;
         self.put_run(address, id, Some(run), changes)?;
         self.put_job(address, job, None, changes)
@@ -143,7 +157,7 @@ impl Leader {
     /// For a call that changes the state.
     pub(super) fn tell_runs(
         &mut self,
-        address: &Address,
+        Call { address, method, .. }: &Call,
         deletes: bool,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
@@ -152,7 +166,7 @@ impl Leader {
             return Ok(());
         }
         for run in self.runs(address, changes)? {
-            match run.has_condition {
+            match run.has_condition || run.is_stuck && method == SET {
                 _ if deletes => self.drop_run(address, &run, changes)?,
                 true => self.wake_run(address, run, changes)?,
                 false => self.flows.note_change(run.id),
@@ -187,6 +201,11 @@ impl Leader {
         };
 
         match control {
+            Control::Retry | Control::Cancel if !self.has_job_in(&address.message(id), id)? => {
+                return Err(EntityError::Wrong(
+                    "the job of this run is lost; end it with 'entities cancel --force'".to_owned(),
+                ));
+            }
             Control::Retry => {
                 self.wake_run(address, Run { retries: run.retries.wrapping_add(1), ..run }, &mut changes)?
             }

@@ -8,7 +8,6 @@ use crate::call::state::shown;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::jobs::{Beat, Queued};
-use crate::store::rows::Address;
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::internal::shares::Accounts;
@@ -45,7 +44,7 @@ impl Leader {
                 self.list_collections(address, state.as_deref().unwrap_or_default(), created, &mut changes)?;
             }
             self.put_terms(address, terms, &mut changes)?;
-            self.tell_runs(address, effects.deletes, &mut changes)?;
+            self.tell_runs(call, effects.deletes, &mut changes)?;
             changes.insert(address.state(), state.map(Bytes::from));
         }
 
@@ -60,7 +59,7 @@ impl Leader {
             effects.jobs.sort_by_key(|(job, _)| job.id());
         }
         for (job, schedule) in effects.jobs {
-            self.schedule(address, job, schedule, &mut changes)?;
+            self.schedule(call, job, schedule, &mut changes)?;
         }
 
         // Nothing fails from here on.
@@ -89,11 +88,12 @@ impl Leader {
 
     fn schedule(
         &mut self,
-        address: &Address,
+        call: &Call,
         job: Job,
         schedule: Schedule,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
+        let address = &call.address;
         let receiver = job.action().map(|action| action.service.as_str());
         if job.is_timer() && receiver.is_some_and(|receiver| receiver != address.entity()) {
             return Err(EntityError::Failed("a timer calls its own entity: use `Self::later()`".to_owned()));
@@ -105,7 +105,7 @@ impl Leader {
 
         let is_for_entity = receiver.is_some_and(|receiver| self.local.entities.contains_key(receiver));
         match schedule {
-            Schedule::Run(entity) => self.add_run(address, entity, &job, changes),
+            Schedule::Run(entity) => self.add_run(call, entity, &job, changes),
             Schedule::CancelRun => self.cancel_run(address, &crate::store::runs::name_of(&job), changes),
             Schedule::Strict if !is_for_entity => {
                 Err(EntityError::Failed("only messages to entities have an order: use `send`".to_owned()))
