@@ -163,6 +163,13 @@ pub(super) const REQUESTS: &[Row] = &[
         "a backup's entities cannot be merged with others",
         "restore into a new cluster",
     ),
+    (
+        "409",
+        &["archive-gap"],
+        "the logs no longer have what an archive needs",
+        "`backup --follow` takes a full backup",
+    ),
+    ("409", &["taken-over"], "a later `restore` writes to this standby, or has finished it", "run only one"),
     ("409", &["other-value"], "another writer was first, in a custom module", "read, and decide again"),
     (
         "409",

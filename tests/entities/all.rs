@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // also in the helpers of tests
 #![allow(clippy::disallowed_methods)] // a test of processes may sleep
 
+mod archive;
+mod archive_scripts;
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;

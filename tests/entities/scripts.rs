@@ -34,7 +34,7 @@ fn finds(mutant: Mutant, nodes: u8, script: impl AsyncFn(Cluster) + Copy + 'stat
 }
 
 /// Makes a limit 3 or less.
-fn shrink(limit: &str) {
+pub(crate) fn shrink(limit: &str) {
     assert!((0..100).inspect(|seed| knobs::shrink(Some(*seed))).any(|_| knobs::bound(limit, 4) < 4));
 }
 

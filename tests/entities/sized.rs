@@ -35,6 +35,11 @@ impl List {
     }
 
     #[route]
+    fn numbers(&self) -> std::ops::Range<u64> {
+        self.log.numbers()
+    }
+
+    #[route]
     fn append(&mut self, text: String) -> u64 {
         self.log.push(text)
     }

@@ -1,6 +1,6 @@
 //! The commands for operators. They use the routes of [`ringwork_server::operate`].
 
-pub(crate) mod backup;
+pub mod backup;
 pub mod certificate;
 pub mod cluster;
 pub(crate) mod compact;

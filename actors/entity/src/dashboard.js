@@ -3,6 +3,7 @@
 /**
  * @typedef {{group: number, state: string, leader: string | null, voters: string[], missing: string[],
  *   lag: number}} EntityGroup
+ * @typedef {{archive_seconds: number | null, standby_seconds: number | null, closed: boolean}} EntityLags
  * @typedef {{entity: string, name: string, built_groups: number, obstacle: string | null}} EntityIndex
  * @typedef {{name: string, kind: string, begun_ms: number, ended_ms: number | null, failures: number, outcome: string}} RunAwait
  * @typedef {{key: string, name: string, workflow: string, started_ms: number, state: string, cancelled: boolean,
@@ -14,8 +15,8 @@ const GROUPS_EVERY_MS = 2000;
 /** The worst comes first. */
 const GROUP_STATES = ["lost", "no majority", "no leader", "at risk", "healing", "moving", "ok"];
 
-/** @param {{entities: string[], groups: EntityGroup[], indexes: EntityIndex[], waits_for: string | null}} status */
-function showGroups({ entities, groups, indexes, waits_for: waitsFor }) {
+/** @param {{entities: string[], groups: EntityGroup[], indexes: EntityIndex[], lags: EntityLags, waits_for: string | null}} status */
+function showGroups({ entities, groups, indexes, lags, waits_for: waitsFor }) {
   /** @param {EntityGroup} group */
   const rank = (group) => GROUP_STATES.indexOf(group.state);
   const rows = groups.sort((one, other) => rank(one) - rank(other)).map((group) => [
@@ -26,6 +27,8 @@ function showGroups({ entities, groups, indexes, waits_for: waitsFor }) {
 
   offer("entities-search", "entity", entities);
   show("#entities-summary", waitsFor ?? `${groups.filter((group) => group.state === "ok").length} of ${groups.length} groups are ok`);
+  show("#entities-lags", lags.archive_seconds === null ? "" : `The archive is ${lags.archive_seconds} s behind. `,
+    lags.standby_seconds === null ? "" : `This standby is ${lags.standby_seconds} s behind. `, lags.closed ? "The entities are closed." : "");
   show("#entities-groups", table(["#Group", "State", "Leader", "Voters", "Missing", "#Lag"], rows));
 
   const built = indexes.map((index) => [index.entity, index.name, `${index.built_groups} of ${groups.length}`, index.obstacle ?? ""]);

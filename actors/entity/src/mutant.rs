@@ -62,6 +62,10 @@ pub enum Mutant {
     WakeRunOnlyInMemory,
     /// The record of a run's call is removed in one entry, and its reply is written in the next.
     RecordReplySeparately,
+    /// The reply of another node does not raise the cut.
+    ReplyWithoutCut,
+    /// A cut counts as complete although half of the groups are not read up to it.
+    ApplyPartialCut,
 }
 
 #[cfg(feature = "mutants")]

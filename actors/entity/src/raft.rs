@@ -75,6 +75,8 @@ pub(crate) struct Replica {
     /// What was applied before the last sync.
     applied_durably: u64,
     trim: u64,
+    /// As a leader, it keeps the later entries for an archive, within the limit of the log.
+    pub(crate) kept_after: u64,
     /// Members that are known to exist no more.
     gone: BTreeSet<ReplicaId>,
     election: Election,
@@ -95,6 +97,7 @@ impl Replica {
             applied: record.applied,
             applied_durably: record.applied,
             trim: 0,
+            kept_after: u64::MAX,
             gone: BTreeSet::new(),
             election: Election::new(seed),
             leading: None,

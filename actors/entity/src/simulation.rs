@@ -1,6 +1,7 @@
 //! Runs entities on a simulated cluster while nodes crash, pause, join, leave and lose their disks, and the network
 //! splits. The same seed gives the same run.
 
+mod backups;
 mod upgrade;
 
 use crate::call::client::{Entities, Key};
@@ -10,10 +11,10 @@ use crate::call::trace;
 use crate::error::{EntityError, panic_text};
 use crate::group::consensus::Consensus;
 use crate::group::leader::INTERRUPTS;
-use crate::group::operate::{backup, indexes, keys, status};
+use crate::group::operate::{indexes, keys, status};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
-use crate::store::jobs::{Queued, StoredJob};
+use crate::store::jobs::StoredJob;
 use crate::store::rows::{self, Address};
 use futures_util::FutureExt;
 use ringwork_cluster::context::entity_hooks::Replicas;
@@ -112,43 +113,6 @@ impl<E: Entity> Client<E> {
             .into_iter()
             .map(|it| format!("{}: {}", it.name, it.error.unwrap_or(it.waits_for.join(", "))))
             .collect())
-    }
-
-    /// The keys and states in a backup that is taken now, with the messages that a restore would still deliver.
-    #[doc(hidden)]
-    pub async fn backup(&self) -> Result<Vec<(String, serde_json::Value)>, EntityError> {
-        let local = Consensus::of(&self.entities.caller.node).ok_or(EntityError::Unknown)?.local.clone();
-        let id = backup::snapshot(&local).await?;
-        let mut rows = BTreeMap::new();
-        for group in local.caller.groups() {
-            let page = backup::read(&local.caller, &id, group, Default::default(), usize::MAX).await?;
-            for item in ringwork_cluster::backup::rows::values(page.rows.0).unwrap_or_default() {
-                let backup::Item(row, value) = backup::Item::decode(&item)?;
-                rows.insert(row.0, value);
-            }
-        }
-
-        let mut found = Vec::new();
-        for (row, value) in &rows {
-            let Some(address) = Address::of_row(row) else { continue };
-            let job = match row[0] {
-                rows::JOB => Some(StoredJob::parse(value)?.job),
-                rows::QUEUED => Some(crate::store::disk::parse::<Queued>(value)?.job),
-                _ => None,
-            };
-            if *row == address.state() {
-                found.push((address.key().to_owned(), crate::call::state::shown(value)));
-            } else if let Some(job) = job
-                && let Some(action) = job.action().filter(|action| {
-                    !job.is_timer() && !action.name.starts_with(crate::store::runs::EFFECT_PREFIX)
-                })
-                && let to = Address::new(&action.service, &action.key)?
-                && !rows.contains_key(&to.message_receipt(job.id()))
-            {
-                found.push((to.key().to_owned(), crate::call::state::shown(&action.body)));
-            }
-        }
-        Ok(found)
     }
 
     /// The names of the leader of a key and of its other voters.

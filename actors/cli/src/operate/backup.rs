@@ -7,36 +7,46 @@
 //! `entries` decides what becomes of the metadata. `recovering` is undelete and rollback.
 //! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
 //!
+//! Entities do not merge. `following` keeps their changes in an `archive`, `standby` restores from that, and `extract`
+//! reads chosen parts of them.
+//!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how.
 //! The node's side is [`ringwork_server::operate::backup`].
 
+mod archive;
 mod distinct;
 mod entries;
 mod export;
+pub mod extract;
 mod files;
+mod following;
 mod history;
 mod import;
 mod links;
+mod nodes;
 mod recovering;
 mod recovery_report;
 mod replicas;
 mod restoring;
 mod snapshots;
+mod standby;
 mod taking;
 
 pub(crate) use export::{ExportArguments, export};
 pub(crate) use import::{ImportArguments, import};
+pub use restoring::post;
 
+use archive::{Archive, parse_time};
 use files::Directory;
 use ringwork_platform::time::{Clock, Moment};
-use ringwork_server::command::client::{CliError, NodeArguments, json_line, write_line};
+use ringwork_server::command::client::{CliError, NodeArguments, NodeClient, json_line, write_line};
 use ringwork_server::command::progress::Progress;
 use ringwork_server::command::table::{bytes, counted};
 use ringwork_server::modules::Modules;
 use ringwork_server::operate::backup::last;
 use serde_json::json;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const BACKUP_HELP: &str = "\
@@ -46,7 +56,8 @@ the following ones have only what has changed.
 
 Examples:
   ringwork backup /srv/backups/ringwork
-  ringwork backup /srv/backups/ringwork --verify";
+  ringwork backup /srv/backups/ringwork --verify
+  ringwork backup /srv/archive --follow --node http://n1:8098,http://n2:8098";
 
 const RESTORE_HELP: &str = "\
 The cluster may have other nodes and another number of partitions. All its nodes have to be up. Items
@@ -60,7 +71,10 @@ Examples:
   ringwork restore /srv/backups/ringwork
   ringwork restore /srv/backups/ringwork --number 3 --only module:NAME
   ringwork restore /srv/backups/ringwork --undelete --dry-run
-  ringwork restore /srv/backups/ringwork --rollback --only module:NAME";
+  ringwork restore /srv/backups/ringwork --rollback --only module:NAME
+  ringwork restore /srv/archive --rollback --only entity:NAME/KEY --at 2027-01-05T09:30:00Z";
+
+const JSON: &str = "application/json";
 
 /// How long a command keeps trying while the cluster does not answer.
 const RETRIED_FOR: Duration = Duration::from_secs(60);
@@ -69,7 +83,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Arguments of `ringwork backup`.
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(crate) struct BackupArguments {
     /// The directory of the backups. It is created if it is missing.
@@ -87,9 +101,36 @@ pub(crate) struct BackupArguments {
     /// While nodes are down, go on with one copy of each key instead of a majority.
     #[arg(long, conflicts_with = "verify")]
     allow_partial: bool,
+    /// Keep running, and archive the changes of entities each second. --node takes several, with commas.
+    #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial"])]
+    follow: bool,
+    /// How far back the archive reaches at least. What is older is removed.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = humantime::parse_duration)]
+    #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
+    keep: Duration,
+    /// How often the archive gets a full backup; at least once within --keep.
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = humantime::parse_duration)]
+    #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
+    full_every: Duration,
+    /// Tell the cluster that no archive follows it any more. The files stay.
+    #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial", "follow"])]
+    stop: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
+
+const NOT_FOR_STANDBYS: [&str; 10] = [
+    "number",
+    "only",
+    "keep_existing",
+    "undelete",
+    "rollback",
+    "dry_run",
+    "yes",
+    "allow_partial",
+    "ignore_links",
+    "config",
+];
 
 /// Arguments of `ringwork restore`.
 #[derive(clap::Args)]
@@ -101,6 +142,18 @@ pub(crate) struct RestoreArguments {
     /// The backup to restore; by default the last one that is finished.
     #[arg(long)]
     number: Option<u32>,
+    /// The second of an archive to restore entities to, in UTC; by default its last one.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "number")]
+    at: Option<u64>,
+    /// Keep running, and make the cluster a standby for the archive's entities. --node takes several, with commas.
+    #[arg(long, conflicts_with = "at", conflicts_with_all = NOT_FOR_STANDBYS)]
+    follow: bool,
+    /// Let a standby catch up and serve. With --follow, it waits for 'entities close' at the source.
+    #[arg(long, conflicts_with_all = NOT_FOR_STANDBYS)]
+    finish: bool,
+    /// Serve what the standby has, without catching up.
+    #[arg(long, requires = "finish", conflicts_with_all = ["follow", "at"], conflicts_with_all = NOT_FOR_STANDBYS)]
+    as_is: bool,
     /// Restore only module:NAME, or a part that a module offers. May be repeated.
     #[arg(long, value_name = "KIND:NAME")]
     only: Vec<String>,
@@ -149,11 +202,13 @@ impl Patience {
         now.saturating_sub(*self.failing_since.get_or_insert(now))
     }
 
+    fn may_pass(error: &CliError) -> bool {
+        matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 503 | 504, .. })
+    }
+
     /// Waits before the next attempt, unless it is of no use.
     async fn wait(&mut self, error: CliError, progress: &mut Progress) -> Result<(), CliError> {
-        let may_pass =
-            matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 503 | 504, .. });
-        if !may_pass || self.failed() > RETRIED_FOR {
+        if !Self::may_pass(&error) || self.failed() > RETRIED_FOR {
             return Err(error);
         }
         progress.show(|| format!("trying again: {error}"));
@@ -162,7 +217,8 @@ impl Patience {
     }
 }
 
-fn warn(text: &str) {
+/// Writes to the standard error.
+pub fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "warning: {text}");
 }
 
@@ -183,12 +239,28 @@ fn warn_of_missing(missing: &files::Missing) {
 
 /// Runs `ringwork backup`.
 pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    if arguments.verify {
-        return verify(&Directory::open(&arguments.directory)?, arguments.node.json, output);
+    match () {
+        () if arguments.verify => return verify(&arguments.directory, arguments.node.json, output),
+        () if arguments.follow => return following::follow(&arguments, output).await,
+        () if arguments.stop => return following::stop(&arguments, output).await,
+        () if Archive::open(&arguments.directory)?.is_some() => {
+            return Err(CliError::Failed(
+                "that directory has an archive; add --follow, or take another one".to_owned(),
+            ));
+        }
+        () => {}
     }
 
     let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
-    let manifest = taking::take(&client, &arguments).await?;
+    announce(&client, &taking::take(&client, &arguments).await?, arguments.node.json, output).await
+}
+
+async fn announce(
+    client: &NodeClient,
+    manifest: &files::Manifest,
+    in_json: bool,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
     warn_of_missing(&manifest.missing);
 
     // Earlier releases do not have the route.
@@ -196,10 +268,7 @@ pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -
         Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
         Err(error) => warn(&format!("the backup is finished, but the dashboard may not show it: {error}")),
     }
-    write_line(
-        output,
-        &if arguments.node.json { json_line(&summary(&manifest)) } else { describe(&manifest) },
-    )
+    write_line(output, &if in_json { json_line(&summary(manifest)) } else { describe(manifest) })
 }
 
 fn summary(manifest: &files::Manifest) -> serde_json::Value {
@@ -222,7 +291,8 @@ fn describe(manifest: &files::Manifest) -> String {
     format!("backup {} of {}: {what}, {}{gap}", manifest.number, manifest.begun, bytes(size_bytes))
 }
 
-fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
+fn verify(path: &Path, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
+    let directory = Directory::open(path)?;
     directory.finished(None)?;
 
     let mut usable = std::collections::BTreeSet::new();
@@ -252,11 +322,22 @@ fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Resul
             Err(error) => damage.push(error.to_string()),
         }
     }
+
+    let mut report = json!({ "backups": summaries });
+    if let Some(archive) = Archive::open(path).map_err(|error| damage.push(error.to_string())).ok().flatten()
+    {
+        damage.extend(archive.damage(&directory));
+        report["archive"] = json!(archive.head.covered());
+        if !in_json && damage.is_empty() {
+            write_line(output, &format!("{}; all files are intact", archive.head.describe()))?;
+        }
+    }
+
     if !damage.is_empty() {
         damage.dedup();
         return Err(CliError::Failed(damage.join("\n")));
     }
-    if in_json { write_line(output, &json_line(&json!({ "backups": summaries }))) } else { Ok(()) }
+    if in_json { write_line(output, &json_line(&report)) } else { Ok(()) }
 }
 
 /// Runs `ringwork restore`.
@@ -265,6 +346,11 @@ pub(crate) async fn restore(
     modules: Modules,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
+    if arguments.follow || arguments.finish {
+        return standby::run(&nodes::Nodes::new(&arguments.node.node, arguments.follow)?, &arguments, output)
+            .await;
+    }
+
     let client = arguments.node.client()?.with_answer_timeout(ANSWER_TIMEOUT);
     if arguments.undelete || arguments.rollback {
         return recovering::recover(&client.for_large_items(), &arguments, modules, output).await;
@@ -275,6 +361,10 @@ pub(crate) async fn restore(
         return write_line(output, &json_line(&json!(restored)));
     }
 
+    restored
+        .at
+        .iter()
+        .try_for_each(|at| write_line(output, &format!("the entities serve, as they were at {at}")))?;
     let items = counted(restored.items as usize, "item", "items");
     let entries = counted(restored.metadata_entries, "entry", "entries");
     write_line(

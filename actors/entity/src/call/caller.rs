@@ -3,6 +3,7 @@
 
 use crate::call::protocol::{
     Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, TOO_OLD, Task,
+    encode_with_cut, split_cut,
 };
 use crate::call::topic::GroupTopics;
 use crate::error::EntityError;
@@ -23,6 +24,7 @@ use ringwork_platform::post::Permits;
 use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
 use serde::de::DeserializeOwned;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -64,7 +66,24 @@ pub(crate) type ServeHere = Box<dyn Fn(Request, ReplyTo) + Send + Sync>;
 /// Starts a task on the thread of a group's worker. Returns false if there is none.
 pub(crate) type Spawn = Box<dyn Fn(GroupId, BoxFuture<'static, ()>) -> bool + Send + Sync>;
 
+/// The highest [cut](crate::store::archive) that a node knows.
+#[derive(Clone, Default)]
+pub(crate) struct NodeCut(Arc<AtomicU64>);
+
+impl NodeCut {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(SeqCst)
+    }
+
+    /// Returns the cut afterwards.
+    pub(crate) fn raise(&self, cut: u64) -> u64 {
+        let known = self.get();
+        if cut > known { self.0.fetch_max(cut, SeqCst).max(cut) } else { known }
+    }
+}
+
 pub(crate) struct Caller {
+    pub(crate) cut: NodeCut,
     pub(crate) node: Arc<NodeCore>,
     /// One for each follower of events.
     pub(crate) followers: Arc<Permits>,
@@ -78,7 +97,15 @@ impl Caller {
     pub(crate) fn new(node: Arc<NodeCore>, serve_here: ServeHere, spawn: Spawn) -> Self {
         let topics = (0..GROUPS_MAX).map(|_| GroupTopics::default()).collect();
         let searches = (0..GROUPS_MAX).map(|_| Mutex::default()).collect();
-        Self { followers: Permits::new(node.limits.watchers_max), node, serve_here, spawn, searches, topics }
+        Self {
+            cut: NodeCut::default(),
+            followers: Permits::new(node.limits.watchers_max),
+            node,
+            serve_here,
+            spawn,
+            searches,
+            topics,
+        }
     }
 
     pub(crate) fn topics(&self, group: GroupId) -> &GroupTopics {
@@ -139,6 +166,11 @@ impl Caller {
             .map_err(|outdated| EntityError::before_upgrade("workflows", &outdated))
     }
 
+    pub(crate) fn require_archive(&self) -> Result<(), EntityError> {
+        self.support(placement::ARCHIVE_FEATURE)
+            .map_err(|outdated| EntityError::before_upgrade("archives and repairs", &outdated))
+    }
+
     pub(crate) fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
         self.upgrade().map_err(|outdated| EntityError::before_upgrade(what, &outdated))
     }
@@ -158,16 +190,20 @@ impl Caller {
 
         // The network drops its callback if it sends nothing, which would count as a lost answer.
         let reply = Arc::new(Mutex::new(reply));
-        let for_network = reply.clone();
+        let (for_network, own_cut) = (reply.clone(), self.cut.clone());
         let on_reply = move |incoming: Result<Incoming, LinkError>| {
             let reply = std::mem::take(&mut *locked(&for_network));
             reply.send(match incoming {
-                Ok(incoming) => codec::decode(&incoming.body).unwrap_or(Err(Fault::NoAnswer)),
+                Ok(incoming) => {
+                    let (cut, answer) = split_cut(&incoming.body);
+                    own_cut.raise(if planted(Mutant::ReplyWithoutCut) { 0 } else { cut });
+                    codec::decode(answer).unwrap_or(Err(Fault::NoAnswer))
+                }
                 Err(LinkError::Unsent) => Err(Fault::NotLeader),
                 Err(_) => Err(Fault::NoAnswer),
             });
         };
-        let encode = |out: &mut Vec<u8>| codec::encode_into(&request, out);
+        let encode = |out: &mut Vec<u8>| encode_with_cut(self.cut.get(), &request, out);
         let sent = network.request(
             to,
             Channel::Request,
@@ -313,6 +349,8 @@ impl Caller {
         let begun = self.node.clock.moment();
         if task.is_for_workflows() {
             self.require_workflows()?;
+        } else if matches!(task, Task::Archive(_)) {
+            self.require_archive()?;
         } else if matches!(task, Task::Visit(..) | Task::Changes { .. } | Task::Presence(_)) {
             self.require_visitors()?;
         }

@@ -5,7 +5,7 @@ use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
 use crate::call::flow::Workflow;
-use crate::call::protocol::{EVENTS, Guest};
+use crate::call::protocol::{EVENTS, Guest, Replacement};
 use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
 use crate::mutant::{Mutant, planted};
@@ -125,6 +125,8 @@ pub(crate) struct Kind {
     pub(crate) methods: &'static [Method],
     pub(crate) indexes: &'static [Index],
     pub(crate) set: Method,
+    pub(crate) put: Method,
+    pub(crate) export: Method,
     pub(crate) elements: Method,
     pub(crate) terms: Method,
     pub(crate) events: Method,
@@ -138,6 +140,7 @@ pub(crate) const HIDDEN: &str = "hidden:";
 
 /// The names of the calls of operators. No method can have them.
 pub(crate) const SET: &str = "\0set";
+pub(crate) const PUT: &str = "\0put";
 pub(crate) const DELETE: &str = "\0delete";
 pub(crate) const ELEMENTS: &str = "\0elements";
 const TERMS: &str = "#[index]";
@@ -173,6 +176,43 @@ impl Method {
             })
         };
         Self::built_in(SET, true, begin)
+    }
+
+    /// Carries out a [`Replacement`], and replies whether it has. The state stays as it was stored.
+    pub(crate) const fn put<E: Entity>() -> Self {
+        let begin = |Input { stored, arguments, access, .. }| -> Running {
+            Box::pin(async move {
+                let Replacement { state, collections, only_if_absent, .. } = codec::decode(&arguments)?;
+                let is_kept = only_if_absent && stored.is_some();
+                let mut outcome = Outcome { reply: codec::encode(&!is_kept)?.into(), ..Outcome::default() };
+
+                match state {
+                    _ if is_kept => {}
+                    None => outcome.effects.deletes = true,
+                    Some(state) => {
+                        outcome.terms = terms_of::<E>(&read::<E>(Some(&state), &access)?.0)?;
+                        (outcome.state, access.collected.borrow_mut().created) =
+                            (Some(state.to_vec()), collections);
+                    }
+                }
+                Ok(outcome)
+            })
+        };
+        Self::built_in(PUT, true, begin)
+    }
+
+    /// Replies with the state as JSON, with the elements of its collections.
+    pub(crate) const fn export<E: Entity>() -> Self {
+        let begin = |Input { stored, access, .. }| -> Running {
+            Box::pin(async move {
+                let (entity, _) = read::<E>(stored.as_deref(), &access)?;
+                let _pass = access.enter(Pass::Export);
+                let json = serde_json::to_vec(&entity)
+                    .map_err(|error| EntityError::Failed(format!("it has no JSON: {error}")))?;
+                Ok(Outcome { reply: json.into(), ..Outcome::default() })
+            })
+        };
+        Self::built_in("export", false, begin)
     }
 
     /// Shows a page of a collection as JSON, without decoding the state.

@@ -2,6 +2,7 @@
 
 use crate::error::EntityError;
 use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
+use crate::store::archive::{LogPlace, Reader, Standby};
 use crate::store::disk::{GroupId, Page};
 use crate::store::indexes::IndexId;
 use crate::store::rows::Address;
@@ -9,7 +10,7 @@ use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::{Wire, codec};
+use ringwork_core::wire::{Wire, WireError, codec};
 use ringwork_http::visitors::Visitor;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -138,6 +139,15 @@ pub(crate) enum Order {
     Condemn { generation: Generation },
     /// `Option<(Generation, bool)>`: the replica's rows, and whether they are damaged.
     Rows,
+    /// `Option<LogPage>`: committed entries up to an index; `None` if the log does not have the first one.
+    Entries { after: LogPlace, through: u64 },
+}
+
+/// The rows for backups of some entries, by their cuts.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LogPage {
+    pub(crate) cuts: Vec<(u64, Blob)>,
+    pub(crate) last: LogPlace,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -199,6 +209,107 @@ pub(crate) enum Task {
     ShowRuns(Address, usize),
     /// `bool`: whether the key has the run with this id.
     ControlRun(Address, CallId, Control),
+    Archive(Box<ArchiveTask>),
+}
+
+/// Each needs [`crate::store::placement::ARCHIVE_FEATURE`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum ArchiveTask {
+    /// As [`Read::Members`]. The log is kept from there on.
+    Begin(String),
+    /// [`Peeked`]. With the cut below which the archive is complete.
+    Peek(Reader, u64),
+    /// As [`Read::Members`]. No entry after that position is below the sender's cut.
+    Cut(Reader),
+    /// `()`
+    Stop,
+    /// `()`. Whether the group refuses calls, and runs no jobs.
+    Close(bool),
+    /// [`Lags`]
+    Lags,
+    /// [`Standby`]. The first group gives out the number of a command, and the others are told it.
+    Claim(String, Option<u64>),
+    /// `()`. With an archive, and a [`Standby::turn`].
+    Apply(String, (u64, u64), Vec<(Blob, Option<Blob>)>),
+    /// `()`
+    Note(String, Standby),
+    /// `()`
+    Stage(Staged),
+}
+
+impl ArchiveTask {
+    pub(crate) fn into_task(self) -> Task {
+        Task::Archive(Box::new(self))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Peeked {
+    /// The group's rows do not follow from what the archive has.
+    Gap,
+    Follows {
+        has_changed: bool,
+        is_closed: bool,
+    },
+}
+
+/// How many seconds the archive of the entities is behind, and how many they are behind as a standby.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub(crate) struct Lags {
+    pub(crate) archive_seconds: Option<u64>,
+    pub(crate) standby_seconds: Option<u64>,
+    /// Whether they refuse calls because of `entities close`.
+    pub(crate) closed: bool,
+}
+
+impl Lags {
+    pub(crate) fn worst(self, other: Self) -> Self {
+        Self {
+            archive_seconds: self.archive_seconds.max(other.archive_seconds),
+            standby_seconds: self.standby_seconds.max(other.standby_seconds),
+            closed: self.closed || other.closed,
+        }
+    }
+}
+
+/// Elements of a collection that no state has yet. If none has it at the deadline, they are removed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Staged {
+    pub(crate) address: Address,
+    pub(crate) collection: u64,
+    pub(crate) deadline_ms: u64,
+    pub(crate) is_first: bool,
+    pub(crate) elements: Vec<(Blob, Blob)>,
+}
+
+/// The state of a key from a backup, with its staged collections. Without one the key is deleted.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Replacement {
+    pub(crate) state: Option<Blob>,
+    pub(crate) collections: Vec<u64>,
+    pub(crate) deadline_ms: u64,
+    pub(crate) only_if_absent: bool,
+}
+
+/// A request or a reply that has a cut begins with this byte, as none of the others does.
+const CUT_MARK: u8 = 0xff;
+
+/// A cluster that has never had an archive has the cut 0, and sends what earlier releases can read.
+pub(crate) fn encode_with_cut(
+    cut: u64,
+    message: &impl Serialize,
+    out: &mut Vec<u8>,
+) -> Result<(), WireError> {
+    if cut > 0 {
+        out.push(CUT_MARK);
+        out.extend(cut.to_be_bytes());
+    }
+    codec::encode_into(message, out)
+}
+
+pub(crate) fn split_cut(body: &[u8]) -> (u64, &[u8]) {
+    let marked = body.strip_prefix(&[CUT_MARK]).and_then(<[u8]>::split_first_chunk);
+    marked.map_or((0, body), |(cut, rest)| (u64::from_be_bytes(*cut), rest))
 }
 
 /// What an operator does to a run.

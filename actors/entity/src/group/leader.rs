@@ -1,6 +1,7 @@
 //! What a replica does while it leads: it runs methods and jobs, and turns their results into rows. All of this is
 //! dropped with the leadership, and callers then repeat their calls at the next leader.
 
+mod archive;
 mod backup;
 mod batches;
 mod calls;
@@ -18,6 +19,7 @@ mod queues;
 mod receipts;
 pub(crate) mod run_status;
 mod runs;
+mod standby;
 mod storing;
 mod survey;
 
@@ -29,6 +31,7 @@ use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, ReplicaInput};
+use crate::store::archive::{Reader, Standby};
 use crate::store::disk::{GroupId, Table};
 use crate::store::rows::{self, Address};
 use bytes::Bytes;
@@ -120,6 +123,10 @@ pub(crate) struct Leader {
     /// The snapshots for which messages are held back, and until when.
     holds: BTreeMap<u64, Moment>,
     restore: Option<backup::Restore>,
+    standby: Option<Standby>,
+    reader: Option<Reader>,
+    /// When an operator has closed the group.
+    closed_ms: Option<u64>,
     /// See [`Replica::needed_full_followers`].
     full_followers: Vec<NodeId>,
 }
@@ -141,6 +148,9 @@ impl Leader {
         let mut leader = Self {
             receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
             restore: pending.stored.read(&[rows::RESTORE])?,
+            standby: pending.stored.read(rows::STANDBY)?,
+            reader: pending.stored.read(rows::ARCHIVE)?,
+            closed_ms: pending.stored.read(rows::CLOSED)?,
             may_have_runs: !pending.stored.keys(&KeyRange::prefix(&[rows::RUNS]), 1)?.is_empty(),
             pending,
             locks: Default::default(),
@@ -165,6 +175,7 @@ impl Leader {
             term,
             notify,
         };
+        leader.open_cuts()?;
         leader.open_indexes(&|_| false)?;
         Ok(leader)
     }
@@ -192,7 +203,7 @@ impl Leader {
 
     /// Whether it has work that needs rounds even without calls.
     pub(crate) fn has_steps(&self) -> bool {
-        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.is_restoring()
+        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.is_closed()
     }
 
     /// Does a part of that work.
@@ -206,7 +217,7 @@ impl Leader {
         if before.is_ok() != self.upgrade.is_ok() {
             self.open_indexes(&|_| false).inspect_err(|_| self.upgrade = before)?;
         }
-        if !self.is_restoring() {
+        if !self.is_closed() {
             self.sweep_garbage()
                 .and(self.build_indexes(now))
                 .and(self.tell_presence(now))
@@ -255,6 +266,7 @@ impl Leader {
                 let found = self.control_run(&address, id, control).map_err(Fault::Error);
                 return self.pending.reply(reply, found.and_then(|found| encoded(&found)));
             }
+            Task::Archive(task) => return self.take_for_archive(*task, reply),
             Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
             Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
@@ -315,7 +327,7 @@ impl Leader {
         {
             tracing::error!(group = self.group, %error, "cannot read the collections or indexes of entities");
         }
-        if !replica.is_passing_on() && !self.is_restoring() && !self.pending.is_full() {
+        if !replica.is_passing_on() && !self.is_closed() && !self.pending.is_full() {
             for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
             }
@@ -357,7 +369,7 @@ impl Leader {
 
     fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {
         if self.is_restoring() && matches!(read, Read::Events { .. } | Read::Snapshot(_)) {
-            return reply.send(Err(backup::unfinished_restore().into()));
+            return reply.send(Err(self.refusal_while_closed().into()));
         }
 
         match read {

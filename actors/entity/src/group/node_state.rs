@@ -2,7 +2,7 @@
 
 use crate::call::caller::Caller;
 use crate::call::method::Kind;
-use crate::call::protocol::{Creation, Progress};
+use crate::call::protocol::{Creation, Lags, Progress};
 use crate::store::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
 use crate::store::rows::Address;
 use ringwork_core::cluster::membership::TargetKey;
@@ -41,6 +41,7 @@ pub(crate) struct Summary {
     pub(crate) damaged: usize,
     /// In the groups that it leads.
     pub(crate) stuck_runs: usize,
+    pub(crate) lags: Lags,
 }
 
 /// Detects that a disk was rolled back: see [`Progress`].

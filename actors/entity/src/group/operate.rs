@@ -1,7 +1,9 @@
 //! What operators ask of all groups together.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod indexes;
 pub(crate) mod keys;
 pub(crate) mod outbox;
+pub(crate) mod standby;
 pub(crate) mod status;

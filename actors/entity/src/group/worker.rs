@@ -2,11 +2,12 @@
 //! sync, and one frame for each other node. Calls run as they arrive; all that changes a replica waits for a round.
 
 mod damage;
+mod entries;
 mod moving;
 mod round;
 
 use crate::call::context::SharedValues;
-use crate::call::protocol::{Fault, Order, ReplicaStatus, ReplyTo, Task, encoded};
+use crate::call::protocol::{Fault, Lags, Order, ReplicaStatus, ReplyTo, Task, encoded};
 use crate::group::leader::{Background, Completion, Leader};
 use crate::group::node_state::{NodeState, Summary};
 use crate::group::scan::SharedScan;
@@ -277,6 +278,9 @@ impl GroupWorker {
                 let rows = |group: &Group| Some((group.generation()?, group.is_damaged()));
                 reply.send(encoded(&self.groups.get(&group).and_then(rows)))
             }
+            Event::Order(group, Order::Entries { after, through }, reply) => {
+                self.serve_entries(group, after, through, reply)
+            }
             Event::Compare { group, id, reply } => self.begin_comparison(group, id, reply),
             Event::Damaged(group, generation) => self.note_damage(group, generation),
             Event::Open(replicas) => {
@@ -441,6 +445,7 @@ impl GroupWorker {
             };
             summary.replicas += 1;
             summary.stuck_runs += group.leader.as_ref().map_or(0, Leader::stuck_runs);
+            summary.lags = group.leader.iter().map(Leader::lags).fold(summary.lags, Lags::worst);
             summary.led += usize::from(group.leader.is_some());
             summary.passable +=
                 usize::from(replica.could_pass_on(self.round_input.of(&group.intended, group.rows.as_ref())));

@@ -298,8 +298,8 @@ impl Replica {
             }
         }
 
-        let trim = self.trim.max(self.record.base.index);
         let must_copy = follower.must_copy;
+        let trim = if must_copy { self.trim.max(self.record.base.index) } else { self.trim };
         Some(Append { term: self.term(), sequence, previous, entries, commit: self.applied, trim, must_copy })
     }
 }

@@ -75,7 +75,7 @@ impl Replica {
         })
     }
 
-    pub(super) fn contains(&self, position: Position) -> bool {
+    pub(crate) fn contains(&self, position: Position) -> bool {
         self.raft.log().entries().contains(position.into())
     }
 
@@ -212,9 +212,18 @@ impl Replica {
                 excess = excess.saturating_sub(**bytes);
                 before > 0
             };
-            self.trim = needed_after
-                .max(leading.unreadable)
-                .max(base + self.payloads.sizes.iter().take_while(is_excess).count() as u64);
+            let excess_through = self
+                .payloads
+                .sizes
+                .iter()
+                .take_while(is_excess)
+                .zip(base + 1..)
+                .last()
+                .map_or(0, |(_, index)| index);
+
+            // Followers may have entries before this base, which an archive can still need.
+            self.trim =
+                needed_after.max(base).min(self.kept_after).max(leading.unreadable).max(excess_through);
         }
 
         let uncached = needed_after.max(self.applied.saturating_sub(CACHED_ENTRIES_MAX));

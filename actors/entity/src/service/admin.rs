@@ -2,6 +2,7 @@
 
 use crate::call::inspect::{ElementPage, WantedElements};
 use crate::call::method::{DELETE, HIDDEN, SET};
+use crate::call::protocol::{ArchiveTask, Lags};
 use crate::call::state::STATE_BYTES_MAX;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
@@ -24,6 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) const STATUS: &str = "/admin/entities";
 pub(crate) const RECOVER: &str = "/admin/entities/recover";
@@ -39,9 +41,10 @@ pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
 const SNAPSHOT: &str = "/admin/backup/entities";
 const RESTORE: &str = "/admin/restore/entities";
 
+const LAGS_WITHIN: Duration = Duration::from_secs(1);
 const LARGEST_KEYS: usize = 20;
-/// JSON can be larger than what is stored.
-pub(crate) const STATE_JSON_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
+/// It can have the elements of collections.
+pub(crate) const STATE_JSON_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
 
 /// The entities of a program, and the groups that they share.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -50,6 +53,8 @@ pub(crate) struct EntityStatus {
     pub(crate) groups: Vec<EntityGroup>,
     #[serde(default)]
     pub(crate) indexes: Vec<EntityIndex>,
+    #[serde(default)]
+    pub(crate) lags: Lags,
     /// Why there are no groups yet.
     pub(crate) waits_for: Option<String>,
 }
@@ -71,6 +76,8 @@ struct SetOrder {
 enum RestoreOrder {
     /// Whether all members know the second format of backups.
     Check(String),
+    /// Whether all members can take an archive.
+    Follow(String),
     Begin(String),
     Finish(String),
 }
@@ -154,14 +161,17 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
             "this node has no groups yet; it gets them at the first call, or as a member of a cluster";
         consensus.obstacle(local.node.ring.load().state()).unwrap_or_else(|| usual.to_owned())
     });
-    let (groups, indexes) = match waits_for {
-        None => futures_util::future::join(status::groups(local), indexes::status(local)).await,
+    let lags = tokio::time::timeout(LAGS_WITHIN, local.caller.ask(0, ArchiveTask::Lags.into_task()));
+    let lags = async { lags.await.ok().and_then(Result::ok).unwrap_or_default() };
+    let (groups, indexes, lags) = match waits_for {
+        None => futures_util::future::join3(status::groups(local), indexes::status(local), lags).await,
         Some(_) => Default::default(),
     };
     Ok(Json(EntityStatus {
         entities: local.entities.values().map(|kind| kind.present_name.to_owned()).collect(),
         groups,
         indexes,
+        lags,
         waits_for,
     }))
 }
@@ -357,6 +367,7 @@ async fn restore(
     let caller = consensus(&state)?.local.caller.clone();
     let done = match order {
         RestoreOrder::Check(_id) => caller.require_upgrade("the entities of this backup"),
+        RestoreOrder::Follow(_id) => caller.require_archive(),
         RestoreOrder::Begin(id) => backup::begin(&caller, &id).await,
         RestoreOrder::Finish(id) => backup::finish(&caller, &id).await,
     };

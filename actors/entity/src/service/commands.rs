@@ -64,6 +64,10 @@ enum Command {
     },
     /// Deletes the state, the runs and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
+    /// Makes all entities refuse calls and stop their jobs, so that a standby can take over without a loss
+    Close(NodeArguments),
+    /// Lets closed entities serve again. No standby must have taken over
+    Open(NodeArguments),
     /// Writes the client for browsers, client.js and client.d.ts. It needs no node
     Typescript {
         /// Where the files go.
@@ -144,6 +148,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Runs(arguments) => runs::list(arguments, output).await,
         Command::Retry(run) => runs::retry(run, output).await,
         Command::Cancel { run, force } => runs::cancel(run, force, output).await,
+        Command::Close(node) => close(true, node, output).await,
+        Command::Open(node) => close(false, node, output).await,
         Command::Largest(node) => largest(node, output).await,
         Command::Reindex { entity, node } => {
             let path = admin::REINDEX.to_owned() + &query_string(&[("entity", entity)]);
@@ -164,6 +170,20 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
             shown.get("runs").map_or(Ok(()), |all| runs::show(understood(all.clone())?, output))
         }
     }
+}
+
+async fn close(closes: bool, node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    node.client()?.post(crate::service::archive::CLOSE, Some(&json!({ "closed": closes }))).await?;
+    write_line(
+        output,
+        if node.json {
+            "{}"
+        } else if closes {
+            "the entities are closed"
+        } else {
+            "the entities are open"
+        },
+    )
 }
 
 async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -197,6 +217,16 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
         };
         write_line(output, &printable(&format!("index {} of {}: {progress}", index.name, index.entity)))?;
     }
+
+    for (what, seconds) in
+        [("the archive", status.lags.archive_seconds), ("this standby", status.lags.standby_seconds)]
+    {
+        seconds.map_or(Ok(()), |seconds| write_line(output, &format!("{what} is {seconds} s behind")))?;
+    }
+    if status.lags.closed {
+        write_line(output, "the entities are closed")?;
+    }
+
     let advice = if has_lost { "; 'entities recover' restarts the lost ones" } else { "" };
     write_line(output, &format!("{healthy} of {count} groups are ok{advice}"))
 }

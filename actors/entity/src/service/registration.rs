@@ -10,6 +10,7 @@ use crate::service::commands;
 use crate::service::routes::{self, Registered};
 use crate::service::runs;
 use crate::service::socket;
+use crate::service::{archive, parts};
 use actix_web::web::ServiceConfig;
 use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
 use ringwork_server::modules::{Module, Modules};
@@ -28,27 +29,32 @@ pub trait HostEntities: Sized {
 
 impl HostEntities for NodeBuilder {
     fn entity<E: Registered>(self) -> Self {
-        let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
-        let (set, elements, terms) = (Method::set::<E>(), Method::elements::<E>(), Method::terms::<E>());
-        let kind = Kind {
-            name,
-            present_name,
-            version,
-            methods: E::METHODS,
-            indexes: E::INDEXES,
-            set,
-            elements,
-            terms,
-            events: Method::events(&E::EVENTS.0),
-            presence: E::PRESENCE,
-            workflows: E::WORKFLOWS,
-            type_id: TypeId::of::<E>(),
-        };
-        with_kind(self, kind)
+        with_kind(self, kind_of::<E>())
     }
 
     fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
         self.with_entities(|registry: &mut Registry| registry.shared.push(Box::new(move || Rc::new(make()))))
+    }
+}
+
+fn kind_of<E: Registered>() -> Kind {
+    let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
+    let (set, elements, terms) = (Method::set::<E>(), Method::elements::<E>(), Method::terms::<E>());
+    Kind {
+        name,
+        present_name,
+        version,
+        methods: E::METHODS,
+        indexes: E::INDEXES,
+        set,
+        put: Method::put::<E>(),
+        export: Method::export::<E>(),
+        elements,
+        terms,
+        events: Method::events(&E::EVENTS.0),
+        presence: E::PRESENCE,
+        workflows: E::WORKFLOWS,
+        type_id: TypeId::of::<E>(),
     }
 }
 
@@ -58,6 +64,7 @@ fn with_kind(builder: NodeBuilder, kind: Kind) -> NodeBuilder {
 
 impl HostEntities for Modules {
     fn entity<E: Registered>(self) -> Self {
+        parts::register(kind_of::<E>());
         let module = Module::hosting(NodeBuilder::entity::<E>).routes(routes::configure::<E>);
         let module = socket::add_to(module, &OpenEntity::of::<E>());
         with_operations(self.built_in(|_| module.permissions(routes::permission::<E>)))
@@ -73,7 +80,7 @@ fn with_operations(modules: Modules) -> Modules {
     if modules.has_command("entities") {
         return modules;
     }
-    modules.routes(admin::routes).routes(runs::routes).named_command(
+    modules.routes(admin::routes).routes(runs::routes).routes(archive::routes).named_command(
         "entities",
         "Shows entities and their groups, and repairs keys",
         commands::run,

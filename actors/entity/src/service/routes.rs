@@ -364,6 +364,7 @@ async fn call<M: Routed>(
 pub fn describe<E: Registered>(api: &mut Api) {
     admin::describe(api);
     crate::service::runs::describe(api);
+    crate::service::archive::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     E::INDEX_ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     if E::HAS_EVENTS_ROUTE {

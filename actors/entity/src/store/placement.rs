@@ -19,6 +19,9 @@ pub(crate) const COLLECTIONS_FEATURE: &str = "entity-collections";
 /// The feature of guards, watches, presence, and the feed of changes.
 pub(crate) const VISITORS_FEATURE: &str = "entity-visitors";
 
+/// The feature of cuts, standbys, closed groups, and the repair of keys from a backup.
+pub(crate) const ARCHIVE_FEATURE: &str = "entity-archive";
+
 pub(crate) const WORKFLOWS_FEATURE: &str = "entity-workflows";
 
 /// A feature that ends with how often the versions of the program's entities have been raised.

@@ -30,7 +30,7 @@ pub(crate) const GARBAGE: u8 = b'g';
 /// A kind of receipt. The value is the row of the last one that was removed.
 pub(crate) const HORIZON: u8 = b'h';
 pub(crate) const JOB: u8 = b'j';
-const COLLECTIONS: u8 = b'k';
+pub(crate) const COLLECTIONS: u8 = b'k';
 pub(crate) const QUEUE: u8 = b'l';
 pub(crate) const MESSAGE_RECEIPT: u8 = b'm';
 pub(crate) const NEWEST_EVENT: u8 = b'n';
@@ -49,6 +49,11 @@ pub(crate) const RUNS: u8 = b'w';
 pub(crate) const EXPIRY: u8 = b'x';
 /// A backup stops before this kind.
 pub(crate) const CALL_RECEIPT: u8 = b'z';
+/// The rows of a whole group that no backup has. See [`super::archive`].
+pub(crate) const ARCHIVE: &[u8] = b"{a";
+pub(crate) const CUT: &[u8] = b"{c";
+pub(crate) const STANDBY: &[u8] = b"{s";
+pub(crate) const CLOSED: &[u8] = b"{x";
 /// See [`super::indexes`].
 pub(crate) const DERIVED: u8 = b'~';
 
@@ -269,6 +274,10 @@ pub(crate) fn between(first: Bytes, end: Bytes) -> KeyRange {
 /// The rows of a backup, from `first` on.
 pub(crate) fn backed_up(first: Bytes) -> KeyRange {
     between(first.max(Bytes::from_static(&[AT_ONCE])), Bytes::from_static(&[CALL_RECEIPT]))
+}
+
+pub(crate) fn is_backed_up(row: &[u8]) -> bool {
+    row.first().is_some_and(|kind| (AT_ONCE..CALL_RECEIPT).contains(kind)) && row != [HORIZON, CALL_RECEIPT]
 }
 
 #[cfg(test)]

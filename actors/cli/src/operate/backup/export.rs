@@ -1,7 +1,9 @@
 //! `ringwork export`: the data of a cluster or of a backup as JSON Lines. It reads as a backup does, and each module
 //! says what its items look like.
 
-use super::files::{Directory, Layers, Missing};
+use super::archive::{Chosen, parse_time};
+use super::extract::Part;
+use super::files::{Layers, Missing};
 use super::replicas::{Needed, Replicas};
 use super::restoring::wanted;
 use super::taking::contents;
@@ -40,6 +42,10 @@ pub(crate) struct ExportArguments {
     /// The backup to read; by default the last one that is finished.
     #[arg(long, requires = "from")]
     number: Option<u32>,
+    /// The second of an archive to read entities at, in UTC; by default its last one.
+    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "from")]
+    #[arg(conflicts_with_all = ["number", "allow_partial"])]
+    at: Option<u64>,
     /// While nodes are down, go on with one copy of each key instead of a majority.
     #[arg(long, conflicts_with = "from")]
     allow_partial: bool,
@@ -113,11 +119,15 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
     let mut lines = Lines { output: BufWriter::new(output), progress: Progress::new(), count: 0 };
     match &arguments.from {
         Some(path) => {
-            let directory = Directory::open(path)?;
-            let manifest = directory.finished(arguments.number)?;
-            let (chain, entries) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
+            let chosen = Chosen::of(path, arguments.number, arguments.at)?;
+            let Chosen { directory, manifest, .. } = &chosen;
+            let (part, only) =
+                Part::split(&arguments.only, &Vec::from_iter(manifest.modules.keys().cloned()))?;
+            let (chain, entries) = (directory.chain(manifest.number)?, directory.metadata(manifest)?);
             let modules = super::snapshots::merging(manifest.modules.keys());
-            let prefixes = wanted(&arguments.only, &modules, &entries)?.prefixes;
+            let prefixes =
+                only.map(|only| wanted(&only, &modules, &entries)).transpose()?.unwrap_or_default().prefixes;
+            chosen.warn_of_earlier(&Vec::from_iter(prefixes.iter().map(|(module, _)| *module)));
 
             let is_needed = |module: &str| prefixes.iter().any(|(needed, _)| *needed == module);
             chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut lines.progress))?;
@@ -126,13 +136,19 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
                 lines.write(module, prefix, &entries, &mut items).await?;
             }
             warn_of_missing(&manifest.missing);
+
+            if let Some(part) = part {
+                lines.count += (part.rules.export)(&part.of_backup(&chosen)?, &mut lines.output)?;
+            }
         }
         None => {
             let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
             let (cluster, mut missing) = (contents(&client).await?, Missing::default());
             let modules = super::snapshots::merging(&cluster.services);
+            let (part, only) = Part::split(&arguments.only, &cluster.services)?;
+            let wanted = only.map(|only| wanted(&only, &modules, &cluster.metadata)).transpose()?;
 
-            for (module, prefix) in wanted(&arguments.only, &modules, &cluster.metadata)?.prefixes {
+            for (module, prefix) in wanted.unwrap_or_default().prefixes {
                 let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
                 let mut items = Items::Live(
                     Replicas::open(
@@ -152,6 +168,15 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
                 }
             }
             warn_of_missing(&missing);
+
+            if let Some(part) = part {
+                match part.of_cluster(&client, true).await {
+                    Err(error @ CliError::Refused { .. }) if arguments.allow_partial => {
+                        warn(&format!("all {} are left out: {error}", part.module.name))
+                    }
+                    rows => lines.count += (part.rules.export)(&rows?, &mut lines.output)?,
+                }
+            }
         }
     }
 

@@ -94,13 +94,13 @@ fn hex(context: Context) -> String {
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn sha256(bytes: &[u8]) -> String {
+pub(super) fn sha256(bytes: &[u8]) -> String {
     let mut context = Context::new(&SHA256);
     context.update(bytes);
     hex(context)
 }
 
-fn unusable<E: Display>(path: &Path) -> impl Fn(E) -> CliError + '_ {
+pub(super) fn unusable<E: Display>(path: &Path) -> impl Fn(E) -> CliError + '_ {
     move |error| CliError::Failed(format!("{}: {error}", path.display()))
 }
 
@@ -156,7 +156,7 @@ impl Directory {
         Ok(Self { path: path.to_owned(), _lock: Some(lock) })
     }
 
-    fn of(&self, number: u32) -> PathBuf {
+    pub(super) fn of(&self, number: u32) -> PathBuf {
         self.path.join(format!("backup-{number}"))
     }
 
@@ -336,7 +336,7 @@ impl Directory {
     }
 }
 
-fn read_whole(path: &Path) -> Result<Vec<u8>, CliError> {
+pub(super) fn read_whole(path: &Path) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(READ_BYTES_MAX as u64).read_to_end(&mut bytes))
@@ -344,7 +344,7 @@ fn read_whole(path: &Path) -> Result<Vec<u8>, CliError> {
     Ok(bytes)
 }
 
-fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+pub(super) fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     File::create(path)
         .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
         .map_err(unusable(path))

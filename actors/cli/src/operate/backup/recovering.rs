@@ -1,8 +1,10 @@
 //! `restore --undelete` and `--rollback`: reads the cluster as a backup does, lets each module compare that with the
 //! backup, and sends the result as a restore does. The rules run in the command, so it has to know the modules.
 
+use super::archive::{Chosen, time};
 use super::entries::{is_definition, prefixes};
 use super::export::metadata_of;
+use super::extract::{self, Extract, Repair};
 use super::files::{Directory, Manifest, Missing};
 use super::history::{self, Earlier};
 use super::links;
@@ -43,6 +45,9 @@ struct Recovering<'a> {
     chain: Vec<Manifest>,
     metadata: &'a [Entry],
     wanted: Wanted<'a>,
+    /// Of a module that does not merge, and the time of those rows if they are from an archive.
+    extracted: Option<(extract::Part<'a>, Extract)>,
+    at: Option<String>,
 }
 
 pub(super) async fn recover(
@@ -61,9 +66,17 @@ pub(super) async fn recover(
     let loaded = Settings::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?;
     let recoveries = modules.recoveries(&loaded.settings);
 
-    let directory = Directory::open(&arguments.directory)?;
-    let manifest = directory.finished(arguments.number)?;
-    if arguments.rollback && !manifest.missing.reasons.is_empty() && !arguments.allow_partial {
+    let chosen = Chosen::of(&arguments.directory, arguments.number, arguments.at)?;
+    let (part, only) =
+        extract::Part::split(&arguments.only, &Vec::from_iter(chosen.manifest.modules.keys().cloned()))?;
+    let extracted = part.map(|part| part.of_backup(&chosen).map(|rows| (part, rows))).transpose()?;
+    let Chosen { directory, manifest, later } = chosen;
+
+    if arguments.rollback
+        && only.is_some()
+        && !manifest.missing.reasons.is_empty()
+        && !arguments.allow_partial
+    {
         return Err(CliError::Failed(format!(
             "backup {} has not read all replicas, and a rollback would remove what it has missed. Choose another one \
              with --number, or add --allow-partial and look at --dry-run first",
@@ -72,15 +85,30 @@ pub(super) async fn recover(
     }
     let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
     let modules = super::snapshots::merging(manifest.modules.keys());
-    let wanted = wanted(&arguments.only, &modules, &metadata)?;
+    let wanted = only.as_ref().map(|only| wanted(only, &modules, &metadata)).transpose()?.unwrap_or_default();
+    if let Some((module, _)) = wanted.prefixes.first().filter(|_| arguments.at.is_some()) {
+        return Err(CliError::Usage(format!(
+            "--at is for --only entity:NAME; for {module}, choose a backup with --number"
+        )));
+    }
 
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
     chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut Progress::new()))?;
     warn_of_missing(&manifest.missing);
-    warn_of_empty_parts(&arguments.only, &directory, &chain, &modules, &metadata)?;
+    warn_of_empty_parts(&only.unwrap_or_default(), &directory, &chain, &modules, &metadata)?;
 
-    let recovering =
-        Recovering { client, arguments, recoveries, directory, chain, metadata: &metadata, wanted };
+    let at = later.filter(|_| extracted.is_some()).map(|(_, point)| time(point.at_ms));
+    let recovering = Recovering {
+        client,
+        arguments,
+        recoveries,
+        directory,
+        chain,
+        metadata: &metadata,
+        wanted,
+        extracted,
+        at,
+    };
     if must_ask {
         confirm(&recovering.run(&manifest, true).await?)?;
     }
@@ -132,7 +160,7 @@ impl<'a> Recovering<'a> {
         parts.iter().try_for_each(|part| self.begin(part, &cluster, goal).map(drop))?;
 
         let modules = BTreeSet::from_iter(parts.iter().map(|part| part.module));
-        let waits = cluster.is_linked && !self.arguments.ignore_links;
+        let waits = cluster.is_linked && !self.arguments.ignore_links && !self.wanted.prefixes.is_empty();
         if waits {
             links::before(self.client, &modules, is_dry).await?;
 
@@ -159,7 +187,7 @@ impl<'a> Recovering<'a> {
         let mut report = Report::new(manifest, &deleted, is_dry);
         let parts = self.parts(&cluster)?;
         let prefixes = Vec::from_iter(parts.iter().map(|part| (part.module, part.prefix.as_slice())));
-        let note = async || match cluster.notes_recoveries && !is_dry {
+        let note = async || match cluster.notes_recoveries && !is_dry && !self.wanted.prefixes.is_empty() {
             true => history::send(self.client, manifest, goal.is_rollback, &prefixes).await,
             false => Ok(()),
         };
@@ -182,11 +210,24 @@ impl<'a> Recovering<'a> {
             );
         }
 
+        self.repair_extracted(&mut report, is_dry).await?;
         if report.is_empty() && !self.arguments.only.is_empty() {
             let only = self.arguments.only.join(", ");
             return Err(CliError::Failed(format!("backup {} has no items of {only}", manifest.number)));
         }
         Ok(report)
+    }
+
+    async fn repair_extracted(&self, report: &mut Report, is_dry: bool) -> Result<(), CliError> {
+        let Some((part, saved)) = &self.extracted else { return Ok(()) };
+        let present = &part.of_cluster(self.client, false).await?;
+        let repair =
+            Repair { client: self.client, saved, present, is_rollback: self.arguments.rollback, is_dry };
+
+        report.at.clone_from(&self.at);
+        let repaired = (part.rules.repair)(repair, report.of_module(part.module.name)).await;
+        repaired
+            .map_err(|error| CliError::Failed(format!("{error}. It is not finished, and can be run again")))
     }
 
     /// Refuses an undelete that would undo a rollback, or repeat what another backup has brought.

@@ -20,6 +20,8 @@ const SHOWN: [(Finding, &str, &str); 6] = [
 pub(super) struct Report {
     number: u32,
     begun: String,
+    /// The time of the entities, if they are from an archive.
+    pub(super) at: Option<String>,
     is_dry: bool,
     definitions: Vec<EntryName>,
     modules: BTreeMap<String, Found>,
@@ -31,6 +33,7 @@ impl Report {
         Self {
             number: backup.number,
             begun: backup.begun.clone(),
+            at: None,
             is_dry,
             definitions,
             modules: BTreeMap::new(),
@@ -63,6 +66,7 @@ impl Report {
         let mut all = json!({
             "number": self.number, "dry_run": self.is_dry, "definitions": self.definitions, "modules": {},
         });
+        self.at.iter().for_each(|at| all["at"] = json!(at));
         for (finding, name, _) in SHOWN {
             all[name] = self.total(finding).into();
             for (module, found) in &self.modules {
@@ -75,8 +79,9 @@ impl Report {
     pub(super) fn to_text(&self) -> String {
         let [added, changed, removed] =
             [Finding::Added, Finding::Changed, Finding::Removed].map(|of| self.total(of));
+        let later = self.at.as_ref().map(|at| format!(", with the entities of {at}")).unwrap_or_default();
         let mut lines = vec![format!(
-            "{}backup {} of {}: {added} added, {changed} changed, {removed} removed",
+            "{}backup {} of {}{later}: {added} added, {changed} changed, {removed} removed",
             if self.is_dry { "dry run with " } else { "" },
             self.number,
             self.begun

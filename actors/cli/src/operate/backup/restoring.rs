@@ -1,11 +1,14 @@
 //! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
 
+use super::archive::{Chosen, time};
 use super::entries::{Changes, is_portable};
+use super::extract::SnapshotRules;
 use super::files::{Directory, Layers, Manifest};
+use super::nodes::{Nodes, post_once};
 use super::snapshots::SnapshotModule;
+use super::standby::Standby;
 use super::taking::contents;
 use super::{Patience, RestoreArguments, warn, warn_of_missing};
-use awc::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -29,6 +32,9 @@ const BATCHES_IN_FLIGHT_MAX: usize = 4;
 #[derive(Serialize)]
 pub(super) struct Restored {
     pub(super) number: u32,
+    /// The time of the entities, if they are from an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) at: Option<String>,
     pub(super) items: u64,
     pub(super) metadata_entries: usize,
     missing_replicas: BTreeSet<String>,
@@ -79,9 +85,16 @@ pub(super) fn wanted<'a>(
                 entries.extend(own.map(|entry| (entry.namespace.clone(), entry.key.clone())));
                 (name, Vec::new())
             }
+            None if inventory::iter::<SnapshotRules>().any(|rules| rules.kind == kind) => {
+                return Err(wrong("it needs --rollback or --undelete".to_owned()));
+            }
             None => {
-                let kinds: BTreeSet<_> =
-                    inventory::iter::<Restorable>().map(|known| known.kind).chain(["module"]).collect();
+                let others = inventory::iter::<SnapshotRules>().map(|rules| rules.kind);
+                let kinds: BTreeSet<_> = inventory::iter::<Restorable>()
+                    .map(|known| known.kind)
+                    .chain(others)
+                    .chain(["module"])
+                    .collect();
                 return Err(wrong(format!(
                     "write KIND:NAME, where KIND is {}",
                     Vec::from_iter(kinds).join(", ")
@@ -108,9 +121,9 @@ pub(super) fn wanted<'a>(
 }
 
 pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
-    let directory = Directory::open(&arguments.directory)?;
-    let manifest = directory.finished(arguments.number)?;
-    let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
+    let chosen = Chosen::of(&arguments.directory, arguments.number, arguments.at)?;
+    let Chosen { directory, manifest, later } = &chosen;
+    let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(manifest)?);
     let modules = Vec::from_iter(manifest.modules.keys().cloned());
     let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
 
@@ -119,10 +132,16 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
     chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut progress))?;
 
+    let later = later
+        .as_ref()
+        .filter(|(archive, _)| wanted.prefixes.iter().any(|(module, _)| *module == archive.head.module));
     let cluster = contents(client).await?;
+
     // Drop the parts without items: the cluster does not need to have their modules.
     for (module, prefix) in std::mem::take(&mut wanted.prefixes) {
-        if has_items(&directory, &chain, module, &prefix)? {
+        if later.is_some() && SnapshotModule::of(module).is_some()
+            || has_items(directory, &chain, module, &prefix)?
+        {
             wanted.prefixes.insert((module, prefix));
         }
     }
@@ -142,25 +161,36 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         )));
     }
 
-    let mut changes = Changes::new(&manifest, &cluster, arguments.keep_existing);
+    let mut changes = Changes::new(manifest, &cluster, arguments.keep_existing);
     changes.write(&wanted.entries).map_err(CliError::Failed)?;
     if arguments.only.is_empty() {
         changes.remove_others(&metadata);
     }
     changes.warnings.iter().for_each(|warning| warn(warning));
     warn_of_missing(&manifest.missing);
-    warn_of_empty_parts(&arguments.only, &directory, &chain, &modules, &metadata)?;
-    warn_of_limits(&manifest, &metadata, &cluster, arguments.only.is_empty());
+    warn_of_empty_parts(&arguments.only, directory, &chain, &modules, &metadata)?;
+    warn_of_limits(manifest, &metadata, &cluster, arguments.only.is_empty());
+
+    wanted.prefixes.retain(|(module, _)| later.is_none() || SnapshotModule::of(module).is_none());
+    chosen.warn_of_earlier(&Vec::from_iter(wanted.prefixes.iter().map(|(module, _)| *module)));
+    let nodes = Nodes::new(client.url(), false)?;
+    let standby = match later {
+        Some((archive, point)) => {
+            Some((Standby::claim(&nodes, directory, archive.clone(), point).await?, point))
+        }
+        None => None,
+    };
 
     let of_snapshots = wanted.prefixes.iter().filter_map(|(module, _)| SnapshotModule::of(module));
     for module in of_snapshots.clone() {
-        module.check_format(client, &manifest).await?;
-        module.restore_step(client, &manifest, "begin").await?;
+        module.check_format(client, manifest).await?;
+        module.restore_step(client, manifest, "begin").await?;
     }
 
     send_entries(client, &changes).await?;
     let mut restored = Restored {
         number: manifest.number,
+        at: None,
         items: 0,
         metadata_entries: changes.written.len(),
         missing_replicas: manifest.missing.reasons.clone(),
@@ -168,7 +198,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     for (module, prefix) in &wanted.prefixes {
         let items = directory.items(&chain, module, prefix)?;
-        let target = SnapshotModule::of(module).map(|module| module.restored_as(&manifest));
+        let target = SnapshotModule::of(module).map(|module| module.restored_as(manifest));
         send_items(
             Batches::new(client, target.as_deref().unwrap_or(module)),
             module,
@@ -187,7 +217,11 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     }
 
     for module in of_snapshots {
-        module.restore_step(client, &manifest, "finish").await?;
+        module.restore_step(client, manifest, "finish").await?;
+    }
+    if let Some((mut standby, point)) = standby {
+        restored.at = Some(time(standby.finish(Some(point)).await?));
+        restored.items += standby.items;
     }
     Ok(restored)
 }
@@ -244,14 +278,20 @@ pub(super) async fn send(
     content_type: &str,
     body: Bytes,
 ) -> Result<(), CliError> {
+    post(client, path, content_type, body).await.map(drop)
+}
+
+/// Repeats a request while the cluster does not answer, and returns the body of the answer.
+pub async fn post(
+    client: &NodeClient,
+    path: &str,
+    content_type: &str,
+    body: Bytes,
+) -> Result<Bytes, CliError> {
     let (mut patience, mut progress) = (Patience::new(), Progress::new());
     loop {
-        match client
-            .request_with(Method::POST, path, &[("content-type", content_type)], Some(body.clone()))
-            .await
-        {
-            Ok(answer) if answer.is_success() => return Ok(()),
-            Ok(answer) => patience.wait(client.refusal(&answer), &mut progress).await?,
+        match post_once(client, path, content_type, body.clone()).await {
+            Ok(answer) => return Ok(answer),
             Err(error) => patience.wait(error, &mut progress).await?,
         }
     }

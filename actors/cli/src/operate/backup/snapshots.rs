@@ -1,6 +1,7 @@
 //! The steps that a backup and a restore add for a module whose items do not merge. All of them are read from one
 //! snapshot, and restored only where there are none.
 
+use super::extract::SnapshotRules;
 use super::files::{LATER_FORMAT, Manifest};
 use super::restoring::send;
 use super::{Patience, warn};
@@ -76,14 +77,15 @@ impl<'a> SnapshotModule<'a> {
     }
 }
 
-/// The modules that merge, for a command that can handle no others.
+/// The modules that merge. It warns of others that this program has no rules for.
 pub(super) fn merging<'a>(modules: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let mut merging = Vec::new();
     for module in modules {
         match SnapshotModule::of(module) {
-            Some(SnapshotModule { name }) => warn(&format!(
-                "{name} are left out: they can only be backed up, and restored into a cluster that has none"
-            )),
+            Some(_) if inventory::iter::<SnapshotRules>().any(|rules| rules.module == module) => {}
+            Some(SnapshotModule { name }) => {
+                warn(&format!("{name} are left out: use the program that has them"))
+            }
             None => merging.push(module.clone()),
         }
     }

@@ -53,6 +53,7 @@ pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Re
     };
     run.finish().await.map_err(|error| match error {
         CliError::Usage(_) | CliError::OutputClosed => error,
+        error if arguments.follow => error,
         error => CliError::Failed(format!("{error}. The backup is not finished; continue it with --resume")),
     })?;
     Ok(run.manifest)

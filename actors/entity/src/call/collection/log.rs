@@ -9,7 +9,8 @@ use crate::store::rows::between;
 use bytes::Bytes;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::store::Direction;
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
@@ -135,9 +136,14 @@ impl<T: Value> FromIterator<T> for Log<T> {
     }
 }
 
-impl<T> Serialize for Log<T> {
+impl<T: Value> Serialize for Log<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+        match (scope::is_export(), self.numbers().start) {
+            (false, _) => self.0.serialize(serializer),
+            (true, 0) => serializer.collect_seq(self.iter().map(|(_, element)| element)),
+            (true, first) => Numbered { first, elements: self.iter().map(|(_, element)| element).collect() }
+                .serialize(serializer),
+        }
     }
 }
 
@@ -146,6 +152,14 @@ impl<'de, T: Value> Deserialize<'de> for Log<T> {
         scope::current().map_err(D::Error::custom)?;
         deserializer.deserialize_any(HandleOrList(Self::default()))
     }
+}
+
+/// An exported log that does not begin at 0.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Numbered<T> {
+    first: u64,
+    elements: Vec<T>,
 }
 
 struct HandleOrList<T>(Log<T>);
@@ -159,6 +173,14 @@ impl<'de, T: Value> Visitor<'de> for HandleOrList<T> {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
         Ok(Log(Elements::open(text, Shape::Log).map_err(E::custom)?, PhantomData))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, fields: A) -> Result<Self::Value, A::Error> {
+        let Numbered { first, elements } = Numbered::<T>::deserialize(MapAccessDeserializer::new(fields))?;
+        i64::try_from(first).map_err(|_| A::Error::custom("the first number of a log is below 2^63"))?;
+        self.0.0.handle.update(|handle| super::Handle { first, ..handle });
+        self.0.extend(elements);
+        Ok(self.0)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self::Value, A::Error> {

@@ -7,8 +7,9 @@ use crate::call::entity::Value;
 use crate::call::fields::{Fields, encoding_of, storable, whole};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::store::KeyRange;
-use serde::de::{Error, MapAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::any::TypeId;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
@@ -145,9 +146,13 @@ impl<K: Ordered, V: Value> FromIterator<(K, V)> for Map<K, V> {
     }
 }
 
-impl<K, V> Serialize for Map<K, V> {
+impl<K: Ordered + Value, V: Value> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(serializer)
+        match scope::is_export() {
+            false => self.0.serialize(serializer),
+            true if TypeId::of::<K>() == TypeId::of::<String>() => serializer.collect_map(self.iter()),
+            true => serializer.collect_seq(self.iter()),
+        }
     }
 }
 
@@ -178,6 +183,14 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
             access.key_types.borrow_mut().push((elements.handle.get().id, show));
         }
         Ok(Map(elements, PhantomData))
+    }
+
+    /// JSON has only texts as the keys of a map.
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<Self::Value, A::Error> {
+        while let Some((key, value)) = pairs.next_element()? {
+            self.0.insert(key, value);
+        }
+        Ok(self.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {

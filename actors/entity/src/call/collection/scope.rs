@@ -51,6 +51,8 @@ pub(crate) enum Pass {
     Compare,
     /// Encodes the state that is to be stored. The first encoding of a collection takes its changes.
     Write,
+    /// Collections write all their elements, without the limits of a call.
+    Export,
 }
 
 type Scope = Option<(Rc<Access>, Pass)>;
@@ -79,6 +81,10 @@ pub(super) fn current() -> Result<(Rc<Access>, Pass), &'static str> {
     SCOPE.with_borrow(Clone::clone).ok_or(misplaced)
 }
 
+pub(super) fn is_export() -> bool {
+    SCOPE.with_borrow(|scope| matches!(scope, Some((_, Pass::Export))))
+}
+
 impl Access {
     pub(crate) fn new(view: Rc<View>, address: Address, call: CallId) -> Rc<Self> {
         let (rows_and_bytes_read, failure, collected, key_types) = Default::default();
@@ -102,6 +108,9 @@ impl Access {
     }
 
     pub(super) fn count_read(&self, row_bytes: usize) {
+        if is_export() {
+            return;
+        }
         self.rows_and_bytes_read.update(|(rows, bytes)| (rows + 1, bytes + row_bytes));
         let (rows, bytes) = self.rows_and_bytes_read.get();
         self.check(EntityError::limit("elements of collections are read by one call", rows, READ_ROWS_MAX));

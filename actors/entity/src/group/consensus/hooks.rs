@@ -3,7 +3,7 @@
 use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
 use crate::call::method::{HIDDEN, Kind};
-use crate::call::protocol::{Identity, ReplyTo};
+use crate::call::protocol::{Identity, Lags, ReplyTo, encode_with_cut, split_cut};
 use crate::error::EntityError;
 use crate::group::leader;
 use crate::group::leader::Background;
@@ -41,6 +41,7 @@ const STOP_POLLS_MAX: usize = 100;
 const STRANGERS_COUNT_FOR: Duration = Duration::from_secs(10);
 const STUCK_BUILD_COUNTS_FOR: Duration = Duration::from_secs(3);
 const UNUSABLE_COUNTS_FOR: Duration = Duration::from_secs(600);
+const LAG_SECONDS_MAX: u64 = 60;
 
 fn hook_future<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> HookFuture<T> {
     Box::pin(work.map_err(|error| error.to_string()))
@@ -86,11 +87,19 @@ impl Messages for Consensus {
     fn serve(self: Arc<Self>, from: NodeId, body: Bytes, respond: Option<Responder>) {
         let served = match respond {
             None => codec::decode(&body).map(|frame| self.receive(from, frame)),
-            Some(respond) => codec::decode(&body).map(|request| {
-                let reply =
-                    |answer| drop(respond.reply(families::VERSION, |out| codec::encode_into(&answer, out)));
-                self.answer(from, request, ReplyTo::new(reply));
-            }),
+            Some(respond) => {
+                let ((cut, request), own_cut) = (split_cut(&body), self.local.caller.cut.clone());
+                codec::decode(request).map(|request| {
+                    own_cut.raise(cut);
+                    let reply = move |answer| {
+                        drop(
+                            respond
+                                .reply(families::VERSION, |out| encode_with_cut(own_cut.get(), &answer, out)),
+                        )
+                    };
+                    self.answer(from, request, ReplyTo::new(reply));
+                })
+            }
         };
         if served.is_err() {
             self.local.node.telemetry.requests_unreadable.increment();
@@ -231,6 +240,7 @@ impl Health for Consensus {
                     .into_iter()
                     .chain(self.unusable_state())
                     .chain(self.stuck_runs())
+                    .chain(self.lagging())
                     .map(|why| (false, why)),
             )
             .collect()
@@ -274,6 +284,22 @@ impl Health for Consensus {
             ),
         ] {
             metrics.gauge(&format!("entity_{name}"), help).set(value);
+        }
+
+        let Lags { archive_seconds, standby_seconds, .. } = self.lags();
+        for (name, help, seconds) in [
+            (
+                "archive",
+                "How far the continuous backup of the led groups is behind; 0 without one.",
+                archive_seconds,
+            ),
+            (
+                "standby",
+                "How far the entities are behind their source; 0 except at one node of a standby.",
+                standby_seconds,
+            ),
+        ] {
+            metrics.gauge(&format!("entity_{name}_lag_seconds"), help).set(seconds.unwrap_or(0));
         }
 
         let counters = &self.local.counters;
@@ -327,6 +353,30 @@ impl Consensus {
     fn stuck_build(&self) -> Option<String> {
         let (why, seen_at) = locked(&self.local.stuck_build).clone()?;
         (self.local.node.clock.moment() < seen_at + STUCK_BUILD_COUNTS_FOR).then_some(why)
+    }
+
+    fn lags(&self) -> Lags {
+        locked(&self.local.summaries).iter().fold(Lags::default(), |all, summary| all.worst(summary.lags))
+    }
+
+    fn lagging(&self) -> impl Iterator<Item = String> {
+        let Lags { archive_seconds, standby_seconds, closed } = self.lags();
+        let late = |what, seconds: Option<u64>, advice| {
+            seconds
+                .filter(|it| *it > LAG_SECONDS_MAX)
+                .map(|it| format!("the {what} is {it} s behind; {advice}"))
+        };
+        [
+            late(
+                "archive",
+                archive_seconds,
+                "run 'backup DIR --follow', or give it up with 'backup DIR --stop'",
+            ),
+            late("standby", standby_seconds, "do 'backup --follow' and 'restore --follow' run?"),
+            closed.then(|| "they are closed, and refuse calls until 'entities open'".to_owned()),
+        ]
+        .into_iter()
+        .flatten()
     }
 
     fn stuck_runs(&self) -> Option<String> {

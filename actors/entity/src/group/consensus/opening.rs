@@ -44,9 +44,13 @@ pub(crate) struct Registry {
 
 impl EntityBuilder for Registry {
     fn features(&self) -> Vec<String> {
-        let known =
-            [placement::COLLECTIONS_FEATURE, placement::VISITORS_FEATURE, placement::WORKFLOWS_FEATURE]
-                .into_iter();
+        let known = [
+            placement::COLLECTIONS_FEATURE,
+            placement::VISITORS_FEATURE,
+            placement::WORKFLOWS_FEATURE,
+            placement::ARCHIVE_FEATURE,
+        ]
+        .into_iter();
         let known = known.filter(|_| !planted(Mutant::HideCollectionsFeature)).map(str::to_owned);
         let versions = placement::feature_of_versions(self.entities.iter().map(|kind| kind.version));
         known.chain(versions).collect()

@@ -29,12 +29,6 @@ pub(super) struct Restore {
 
 impl Wire for Restore {}
 
-pub(super) fn unfinished_restore() -> EntityError {
-    EntityError::Refused(
-        "entities are being restored; if that was interrupted, run the restore again".to_owned(),
-    )
-}
-
 impl Leader {
     pub(super) fn holds_messages(&self) -> bool {
         !self.holds.is_empty() && !planted(Mutant::SendDuringBackup)
@@ -87,7 +81,10 @@ impl Leader {
             }
             (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.restore = None,
             (RestoreStep::Check | RestoreStep::Cancel, _) => return Ok(()),
-            (RestoreStep::Begin, None) => self.restore = Some(Restore { backup, is_finished: false }),
+            (RestoreStep::Begin, None) => {
+                self.restore = Some(Restore { backup, is_finished: false });
+                changes.extend(self.standby.take().map(|_| (rows::STANDBY.into(), None)));
+            }
             (_, None) => {
                 return Err(EntityError::Wrong("the restore of this backup has not begun".to_owned()));
             }

@@ -3,11 +3,11 @@
 use super::batches::Batch;
 use super::jobs::Attempted;
 use super::pending::Deferred;
-use super::{Background, Completion, Leader, backup};
+use super::{Background, Completion, Leader};
 use crate::call::collection::scope::Access;
 use crate::call::context::Context;
 use crate::call::inner_calls::{Origin, Rows};
-use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, SET};
+use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, PUT, SET};
 use crate::call::protocol::{Answer, Call, EVENTS, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
@@ -89,6 +89,7 @@ impl Leader {
             DELETE => Some(&Method::DELETE),
             ELEMENTS => Some(kind.map_or(&Method::ELEMENTS, |kind| &kind.elements)),
             EVENTS => kind.map(|kind| &kind.events),
+            PUT => kind.map(|kind| &kind.put),
             SET => kind.map(|kind| &kind.set),
             name => kind.and_then(|kind| kind.methods.iter().find(|method| method.name == name)),
         };
@@ -199,8 +200,12 @@ impl Leader {
     }
 
     fn answer_without_running(&self, call: &Call, deadline: Moment) -> Result<Option<Blob>, Fault> {
-        if self.is_restoring() {
-            return Err(backup::unfinished_restore().into());
+        if self.is_closed() {
+            return Err(if self.has_just_closed() {
+                Fault::Busy
+            } else {
+                self.refusal_while_closed().into()
+            });
         }
         if self.now() > deadline
             || self.holds_messages() && matches!(call.identity, Identity::Message(_) | Identity::Awaited(..))
@@ -361,7 +366,7 @@ impl Leader {
             Err(Fault::Error(error)) if crate::call::state::is_unusable(error) => {
                 *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.now()));
             }
-            Ok(_) if [SET, DELETE].contains(&method.as_str()) => {
+            Ok(_) if [SET, PUT, DELETE].contains(&method.as_str()) => {
                 locked(&self.local.unusable).take_if(|(unusable, ..)| unusable == address);
             }
             _ => {}

@@ -3,13 +3,14 @@
 use super::Leader;
 use crate::call::collection::Handle;
 use crate::call::collection::scope::Collected;
+use crate::call::protocol::{Call, Replacement, Staged};
 use crate::error::EntityError;
-use crate::store::rows::{self, Address, Collections, ELEMENT, GARBAGE, join};
+use crate::store::rows::{self, Address, Collections, ELEMENT, EXPIRY, GARBAGE, join};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::knobs;
 use ringwork_core::module::store::KeyRange;
-use ringwork_core::wire::stored;
+use ringwork_core::wire::{codec, stored};
 use std::ops::Bound;
 
 /// One step of the sweep passes so much, and so many collections.
@@ -78,6 +79,58 @@ impl Leader {
             }
         }
         changes.extend(collected.rows);
+    }
+
+    /// Whether the key has the collection of this mark.
+    pub(super) fn is_listed(&self, address: &Address, mark: &[u8]) -> Result<bool, EntityError> {
+        let listed: Collections = self.pending.read(&address.collections())?.unwrap_or_default();
+        Ok(listed.ids.iter().any(|id| address.garbage(*id) == mark))
+    }
+
+    fn require_staged(
+        &self,
+        address: &Address,
+        collection: u64,
+        deadline_ms: u64,
+    ) -> Result<(), EntityError> {
+        let expiry = self.pending.get(&rows::at_time(EXPIRY, deadline_ms, &address.garbage(collection)))?;
+        expiry.map(drop).ok_or_else(|| {
+            EntityError::Wrong("the repair of this key has taken too long, or a clock is wrong".to_owned())
+        })
+    }
+
+    pub(super) fn stage(&mut self, staged: Staged) -> Result<(), EntityError> {
+        let Staged { address, collection, deadline_ms, is_first, elements } = staged;
+        if let Some(refusal) = self
+            .is_closed()
+            .then(|| self.refusal_while_closed())
+            .or(self.lack_of_space().map(EntityError::Refused))
+        {
+            return Err(refusal);
+        }
+
+        // Calls may have changed it since this request first came.
+        let mark = address.garbage(collection);
+        if self.is_listed(&address, &mark)? {
+            return Ok(());
+        }
+
+        if is_first && self.now_ms() < deadline_ms {
+            self.pending.write([(rows::at_time(EXPIRY, deadline_ms, &mark), Some(Bytes::new()))].into());
+        }
+        self.require_staged(&address, collection, deadline_ms)?;
+        self.pending.write(
+            elements
+                .into_iter()
+                .map(|(key, value)| (address.element(collection, &key), Some(value.0)))
+                .collect(),
+        );
+        Ok(())
+    }
+
+    pub(super) fn check_replacement(&self, call: &Call) -> Result<(), EntityError> {
+        let Replacement { collections, deadline_ms, .. } = codec::decode(&call.arguments)?;
+        collections.into_iter().try_for_each(|id| self.require_staged(&call.address, id, deadline_ms))
     }
 
     pub(super) fn note_garbage(&mut self, mark: &Bytes) {

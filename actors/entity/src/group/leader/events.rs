@@ -106,6 +106,15 @@ impl Leader {
         Ok(())
     }
 
+    /// Followers find a gap, and read the state again.
+    pub(super) fn skip_event(&self, address: &Address, changes: &mut Changes) -> Result<(), EntityError> {
+        if let Some(newest) = self.pending.read::<u64>(&address.newest_event())? {
+            changes.insert(address.newest_event(), Some(stored(&(newest + 1))?.into()));
+            changes.extend(kept(newest).map(|id| (address.event(id), None)));
+        }
+        Ok(())
+    }
+
     /// For nodes of earlier releases, and all others until those are upgraded.
     pub(super) fn follow(&mut self, address: Address, after: Option<u64>, reply: ReplyTo) {
         let found = page(&|row| self.pending.stored.get(row), &address, after).map(|(page, _)| page);

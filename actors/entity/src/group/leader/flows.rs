@@ -168,7 +168,7 @@ impl Leader {
 
     /// During the snapshots of a backup, no reply may be recorded: the backup might lack its call.
     pub(super) fn has_turns(&self) -> bool {
-        !self.flows.ready.is_empty() && !self.holds_messages() && !self.pending.is_full()
+        !self.flows.ready.is_empty() && !self.holds_messages() && !self.is_closed() && !self.pending.is_full()
     }
 
     pub(super) fn give_turns(&mut self, is_passing_on: bool) {

@@ -4,8 +4,8 @@
 //! program has others replaces it before its first call. The terms of a key are stored, and never computed again to
 //! remove them, because the code may have changed.
 
+use super::Leader;
 use super::pending::Deferred;
-use super::{Leader, backup};
 use crate::call::method::Kind;
 use crate::call::protocol::SKIPPED_TERMS;
 use crate::error::EntityError;
@@ -221,7 +221,7 @@ impl Leader {
     fn may_serve(&self, shared: &SharedScan) -> bool {
         let entity = shared.scan.entity.as_str();
         let why = match (&shared.scan.index, self.indexes.0.get(entity), &self.upgrade) {
-            _ if self.is_restoring() => backup::unfinished_restore().to_string(),
+            _ if self.is_closed() => self.refusal_while_closed().to_string(),
             (None, ..) => return true,
             (Some(index), Some((record, _)), _) if record.complete.contains(index) => return true,
             (Some(index), Some((record, _)), _) if record.maintained.contains(index) => {

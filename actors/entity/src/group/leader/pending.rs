@@ -4,11 +4,12 @@
 //! and because a leader's entries are committed in order or not at all. So one key handles many calls in a round.
 
 use super::expiring::Expiring;
+use crate::call::caller::Caller;
 use crate::call::protocol::{Answer, Read, ReplyTo};
 use crate::group::scan::SharedScan;
 use crate::raft::{Replica, Ticket};
 use crate::store::disk::{Table, parse};
-use crate::store::rows::{Address, ELEMENT};
+use crate::store::rows::{Address, CUT, ELEMENT, is_backed_up};
 use crate::store::view::{Changes, View};
 use bytes::Bytes;
 use ringwork_core::knobs;
@@ -49,7 +50,16 @@ pub(super) struct Batch {
     is_committed: bool,
 }
 
+/// The [cuts](crate::store::archive) of a group that an archive follows.
+pub(super) struct Cuts {
+    pub(super) caller: Arc<Caller>,
+    /// That of the last entry, and that of the last change that an archive needs.
+    pub(super) present: u64,
+    pub(super) changed: u64,
+}
+
 pub(super) struct Pending {
+    pub(super) cuts: Option<Cuts>,
     pub(super) stored: Table,
     pub(super) elements: Rc<View>,
     pub(super) expiring: Expiring,
@@ -59,7 +69,7 @@ pub(super) struct Pending {
 impl Pending {
     pub(super) fn new(stored: Table) -> Self {
         let elements = Rc::new(View::new(stored.clone()));
-        Self { stored, elements, expiring: Expiring::default(), batches: VecDeque::new() }
+        Self { cuts: None, stored, elements, expiring: Expiring::default(), batches: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -107,6 +117,8 @@ impl Pending {
         if changes.is_empty() {
             return;
         }
+        self.enter_cut(&changes);
+
         for (row, value) in &changes {
             if row.first() == Some(&ELEMENT) {
                 self.elements.waiting.borrow_mut().insert(row.clone(), value.clone());
@@ -121,6 +133,20 @@ impl Pending {
             let bytes = |value: &Option<Bytes>| row_bytes + value.as_ref().map_or(0, Bytes::len);
             batch.bytes += bytes(&value);
             batch.bytes -= batch.changes.insert(row, value).as_ref().map_or(0, bytes);
+        }
+    }
+
+    /// Each second has a cut of its own, so an archive that catches up can still restore any of them.
+    fn enter_cut(&mut self, changes: &Changes) {
+        let Some(Cuts { caller, present, changed }) = &mut self.cuts else { return };
+        let cut = caller.cut.raise(caller.node.clock.wall_ms() / 1000 * 1000);
+        debug_assert!(cut >= *present, "the node knows the cuts of the groups that it leads");
+
+        if changes.keys().any(|row| is_backed_up(row)) {
+            *changed = cut;
+        }
+        if std::mem::replace(present, cut) != cut {
+            self.open(0).changes.insert(CUT.into(), Some(cut.to_be_bytes().to_vec().into()));
         }
     }
 

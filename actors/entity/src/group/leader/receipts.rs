@@ -183,6 +183,11 @@ impl Leader {
         if row.first() == Some(&rows::NEWEST_EVENT) {
             let through = self.pending.stored.read(expiry)?;
             changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
+        } else if row.first() == Some(&rows::GARBAGE) {
+            // A repair has staged this collection, and may have been interrupted.
+            changes.extend(
+                (!self.is_listed(&address, row)?).then(|| (Bytes::copy_from_slice(row), Some(Bytes::new()))),
+            );
         } else if self.is_still_needed(&address, row)? {
             let later_ms = self.now_ms() + MESSAGE_GRACE.as_millis() as u64;
             changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));

@@ -2,7 +2,7 @@
 
 use super::Leader;
 use crate::call::flow::Workflow;
-use crate::call::method::SET;
+use crate::call::method::{PUT, SET};
 use crate::call::protocol::{Call, Control, Identity};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
@@ -166,7 +166,7 @@ impl Leader {
             return Ok(());
         }
         for run in self.runs(address, changes)? {
-            match run.has_condition || run.is_stuck && method == SET {
+            match run.has_condition || run.is_stuck && [SET, PUT].contains(&&**method) {
                 _ if deletes => self.drop_run(address, &run, changes)?,
                 true => self.wake_run(address, run, changes)?,
                 false => self.flows.note_change(run.id),
@@ -192,8 +192,8 @@ impl Leader {
         id: CallId,
         control: Control,
     ) -> Result<bool, EntityError> {
-        if self.is_restoring() {
-            return Err(super::backup::unfinished_restore());
+        if self.is_closed() {
+            return Err(self.refusal_while_closed());
         }
         let mut changes = Changes::new();
         let Some(run) = self.runs(address, &changes)?.into_iter().find(|run| run.id == id) else {

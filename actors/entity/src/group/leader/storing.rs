@@ -2,7 +2,7 @@
 
 use super::Leader;
 use crate::call::context::Schedule;
-use crate::call::method::Outcome;
+use crate::call::method::{Outcome, PUT};
 use crate::call::protocol::{Call, Identity};
 use crate::call::state::shown;
 use crate::error::EntityError;
@@ -28,6 +28,10 @@ impl Leader {
             }
             _ => {}
         }
+        // An `async` method has begun before that, and may have written to other keys.
+        if self.is_closed() {
+            return Err(EntityError::Unknown);
+        }
         if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
             return Err(EntityError::Refused(refusal));
         }
@@ -35,6 +39,10 @@ impl Leader {
         let mut changes = Changes::new();
         self.add_receipt(call, &reply, &mut changes)?;
         self.add_events(address, &effects, &mut changes)?;
+        if call.method == PUT && (effects.deletes || state.is_some()) {
+            self.check_replacement(call)?;
+            self.skip_event(address, &mut changes)?;
+        }
         self.keep_presence(call, effects.deletes, &mut changes)?;
 
         debug_assert!(!effects.deletes || state.is_none() && terms.0.is_empty(), "a deleted key has nothing");

@@ -5,48 +5,21 @@ use crate::call::protocol::{Fault, Read, ReplyTo, Request, RestoreStep, Task};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{self, GroupId};
-use crate::store::jobs::needs_upgrade;
-use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT};
+use crate::store::item::Item;
+use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT, is_backed_up};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use ringwork_cluster::backup::{Page, rows};
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::{Wire, WireError, codec, from_stored, stored};
-use serde::{Deserialize, Serialize};
+use ringwork_core::wire::codec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The snapshot of a node that has no groups.
 pub(crate) const EMPTY: &str = "empty";
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Item(pub(crate) Blob, pub(crate) Blob);
-
-impl Wire for Item {}
-
-/// Earlier releases would not understand the row. They refuse this version.
-#[derive(Serialize, Deserialize)]
-struct LaterItem(Item);
-
-impl Wire for LaterItem {
-    const VERSION: u16 = 2;
-}
-
-impl Item {
-    fn encode(self) -> Result<Vec<u8>, WireError> {
-        if needs_upgrade(&self.0, &self.1) { stored(&LaterItem(self)) } else { stored(&self) }
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        match from_stored(bytes) {
-            Err(WireError::Version(_)) => from_stored(bytes).map(|LaterItem(item)| item),
-            read => read,
-        }
-    }
-}
-
 /// Waits for all groups, also if one fails.
-async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
+pub(crate) async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
     let results = join_all(caller.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
     results.into_iter().collect()
 }
@@ -90,9 +63,7 @@ pub(crate) async fn read(
         };
 
         let mut items = Vec::new();
-        for (row, value) in
-            found.rows.into_iter().filter(|(row, _)| row[0] != HORIZON || row[1] == MESSAGE_RECEIPT)
-        {
+        for (row, value) in found.rows.into_iter().filter(|(row, _)| is_backed_up(row)) {
             rows::put(&mut items, &row, &Item(row.clone(), value).encode()?);
         }
         (page.rows, page.next) = (items.into(), found.next);
@@ -119,21 +90,22 @@ pub(crate) async fn begin(caller: &Arc<Caller>, backup: &str) -> Result<(), Enti
     begun
 }
 
+/// Where a row of a backup belongs.
+pub(super) fn groups_of(caller: &Caller, row: &[u8]) -> Result<std::ops::Range<GroupId>, EntityError> {
+    EntityError::limit("bytes in the key of a row", row.len(), ringwork_core::limits::STORE_KEY_BYTES_MAX)?;
+    match Address::of_row(row).map(|address| caller.group_of(&address)) {
+        Some(group) => Ok(group..group + 1),
+        None if row == [HORIZON, MESSAGE_RECEIPT] => Ok(caller.groups()),
+        None => Err(EntityError::Wrong("an item is no row of an entity".to_owned())),
+    }
+}
+
 pub(crate) async fn write(local: &NodeState, backup: &str, items: Vec<Bytes>) -> Result<(), EntityError> {
     let caller = &local.caller;
     let mut by_group: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
     for item in items {
         let Item(row, value) = Item::decode(&item)?;
-        EntityError::limit(
-            "bytes in the key of a row",
-            row.len(),
-            ringwork_core::limits::STORE_KEY_BYTES_MAX,
-        )?;
-        let groups = match Address::of_row(&row).map(|address| caller.group_of(&address)) {
-            Some(group) => group..group + 1,
-            None if *row == [HORIZON, MESSAGE_RECEIPT] => caller.groups(),
-            None => return Err(EntityError::Wrong("an item is no row of an entity".to_owned())),
-        };
+        let groups = groups_of(caller, &row)?;
         groups.for_each(|group| by_group.entry(group).or_default().push((row.clone(), value.clone())));
     }
 

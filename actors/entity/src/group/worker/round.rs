@@ -5,7 +5,7 @@ use crate::call::protocol::{Frame, ReplyTo, encoded};
 use crate::group::leader::{EntryRows, Leader};
 use crate::mutant::{Mutant, planted};
 use crate::raft::Replica;
-use crate::raft::message::{Body, Entry, Message, Record};
+use crate::raft::message::{Body, Entry, Fitness, Message, Record};
 use crate::store::disk::{GroupId, Table, rows_id};
 use crate::store::rows::COMPARISON;
 use ringwork_core::ids::{Generation, NodeId};
@@ -201,6 +201,11 @@ impl GroupWorker {
             next_tick = next_tick.min(due_in.max(ACTIVE_TICK / 2));
         }
         replica.pass_on(group.leader.as_ref().is_none_or(Leader::is_drained), input.now);
+
+        // Until it has read its rows, a new leader does not know whether an archive follows.
+        let has_room = input.fitness != Fitness::Full;
+        replica.kept_after =
+            if has_room { group.leader.as_ref().map_or(0, Leader::archived_index) } else { u64::MAX };
 
         let wants_rows = input.has_damaged_rows && !replica.leads() && replica.leader().is_some();
         let mut output = replica.end_round(input, &|index| logs.entry_rows(id, index));

@@ -1,0 +1,277 @@
+//! Chosen rows of a module that does not merge, from a backup, an archive or a cluster. They are sorted in temporary
+//! files, so that the module's own rules can read several places side by side in little memory.
+
+use super::archive::Chosen;
+use super::files::{Copies, Directory, Layers, Manifest, Missing};
+use super::replicas::{Needed, Replicas};
+use super::snapshots::SnapshotModule;
+use super::taking::contents;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use ringwork_core::module::recovery::{Finding, Found};
+use ringwork_server::command::client::{CliError, NodeClient, printable};
+use ringwork_server::command::progress::Progress;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::ops::Range;
+
+const UNSORTED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// About what a row takes in memory beside its bytes.
+const ROW_BYTES: usize = 128;
+/// A reader finds its first row within one part.
+const PART_BYTES: u64 = 4 * 1024 * 1024;
+const LAYERS_MAX: usize = 16;
+const EXAMPLES_MAX: usize = 3;
+const ROWS: &str = "rows";
+
+type Has = Box<dyn Fn(&[u8]) -> bool>;
+type Repairing<'a> = LocalBoxFuture<'a, Result<(), CliError>>;
+
+/// Some rows of a module.
+pub struct Selection {
+    /// They are in these ranges, which ascend.
+    pub ranges: Vec<Range<Bytes>>,
+    /// Whether a row of those is one of them.
+    pub has: Has,
+}
+
+/// What a module that does not merge declares for `export`, `--rollback` and `--undelete`.
+pub struct SnapshotRules {
+    /// Its name in backups.
+    pub module: &'static str,
+    /// The word before the colon in `--only`.
+    pub kind: &'static str,
+    /// Gets the names after the colon, or none for all; and whether more is needed than the rows to compare.
+    pub select: fn(&[&str], bool) -> Result<Selection, String>,
+    /// Writes JSON Lines, and returns their number.
+    pub export: fn(&Extract, &mut dyn Write) -> Result<u64, CliError>,
+    /// Changes the cluster, and counts what it finds.
+    pub repair: for<'a> fn(Repair<'a>, &'a mut Found) -> Repairing<'a>,
+}
+
+inventory::collect!(SnapshotRules);
+
+/// A rollback or an undelete.
+pub struct Repair<'a> {
+    /// Of the cluster.
+    pub client: &'a NodeClient,
+    /// The rows of the backup.
+    pub saved: &'a Extract,
+    /// The cluster's rows to compare.
+    pub present: &'a Extract,
+    /// Otherwise it is an undelete.
+    pub is_rollback: bool,
+    /// Whether it only counts.
+    pub is_dry: bool,
+}
+
+/// Adds an item to a report.
+pub fn count(found: &mut Found, finding: Finding, name: String) {
+    let count = found.counts.entry(finding).or_default();
+    count.items += 1;
+    count.examples.extend((count.examples.len() < EXAMPLES_MAX).then_some(name));
+}
+
+/// What `--only` names of such a module.
+pub(super) struct Part<'a> {
+    pub(super) rules: &'static SnapshotRules,
+    pub(super) module: SnapshotModule<'static>,
+    names: Vec<&'a str>,
+}
+
+impl<'a> Part<'a> {
+    /// Also returns the rest of `only`, for the modules that merge; `None` if none of those is meant.
+    pub(super) fn split(
+        only: &'a [String],
+        modules: &[String],
+    ) -> Result<(Option<Self>, Option<Vec<String>>), CliError> {
+        let known = inventory::iter::<SnapshotRules>()
+            .find_map(|rules| Some((rules, SnapshotModule::of(rules.module)?)));
+        let Some((rules, module)) = known else { return Ok((None, Some(only.to_vec()))) };
+        let name = |text: &'a String| text.strip_prefix(rules.kind)?.strip_prefix(':');
+        let (names, rest) = (
+            Vec::from_iter(only.iter().filter_map(name)),
+            Vec::from_iter(only.iter().filter(|it| name(it).is_none()).cloned()),
+        );
+
+        let exists = modules.iter().any(|it| it == rules.module);
+        if !exists && !names.is_empty() {
+            return Err(CliError::Failed(format!("there are no {} to read", module.name)));
+        }
+        let part =
+            (exists && (only.is_empty() || !names.is_empty())).then_some(Self { rules, module, names });
+        Ok((part, (only.is_empty() || !rest.is_empty()).then_some(rest)))
+    }
+
+    fn select(&self, is_whole: bool) -> Result<Selection, CliError> {
+        (self.rules.select)(&self.names, is_whole)
+            .map_err(|why| CliError::Usage(format!("--only: {}", printable(&why))))
+    }
+
+    pub(super) fn of_backup(&self, chosen: &Chosen) -> Result<Extract, CliError> {
+        let (Selection { ranges, has }, module, directory) =
+            (self.select(true)?, self.rules.module, &chosen.directory);
+        let (chain, mut extract) =
+            (directory.chain(chosen.manifest.number)?, Extract::new(UNSORTED_BYTES_MAX)?);
+        chain
+            .iter()
+            .try_for_each(|one| directory.verify(one, |name| name == module, &mut Progress::new()))?;
+
+        for range in &ranges {
+            let mut items = directory.items(&chain, module, &range.start)?;
+            while let Some((key, copies)) = items.next()?.filter(|(key, _)| range.contains(key)) {
+                copies.iter().filter(|_| has(&key)).try_for_each(|item| extract.put(&key, item))?;
+            }
+        }
+
+        if let Some((archive, point)) = &chosen.later {
+            for number in point.base.segment..point.end_segment {
+                let (mut changes, _) = archive.changes(number, &(0..point.cut))?;
+                changes.retain(|(key, _)| ranges.iter().any(|range| range.contains(key)) && has(key));
+                changes.iter().try_for_each(|(key, item)| extract.put(key, item))?;
+            }
+        }
+        extract.flush().map(|()| extract)
+    }
+
+    pub(super) async fn of_cluster(&self, client: &NodeClient, is_whole: bool) -> Result<Extract, CliError> {
+        let (Selection { ranges, has }, progress) = (self.select(is_whole)?, &mut Progress::new());
+        let (cluster, snapshot) = (contents(client).await?, self.module.snapshot(client, progress).await?);
+
+        let mut extract = Extract::new(UNSORTED_BYTES_MAX)?;
+        for Range { start, end } in ranges {
+            let mut items =
+                Replicas::open(client, &cluster, &snapshot, start, Missing::default(), Needed::All, progress)
+                    .await?;
+            while let Some((key, copies)) = items.next(progress).await?.filter(|(key, _)| *key < end) {
+                copies.iter().filter(|_| has(&key)).try_for_each(|item| extract.put(&key, item))?;
+            }
+        }
+        extract.flush().map(|()| extract)
+    }
+}
+
+/// Rows in the order of their keys. Its files are a chain of backups.
+pub struct Extract {
+    directory: Directory,
+    chain: Vec<Manifest>,
+    unsorted: BTreeMap<Bytes, Bytes>,
+    unsorted_bytes: usize,
+    unsorted_bytes_max: usize,
+    _folder: tempfile::TempDir,
+}
+
+fn without_room(error: impl std::fmt::Display) -> CliError {
+    CliError::Failed(format!("cannot write temporary files: {error}; TMPDIR names their place"))
+}
+
+impl Extract {
+    fn new(unsorted_bytes_max: usize) -> Result<Self, CliError> {
+        let (_folder, (chain, unsorted, unsorted_bytes)) =
+            (tempfile::tempdir().map_err(without_room)?, Default::default());
+        Ok(Self {
+            directory: Directory::open(_folder.path())?,
+            chain,
+            unsorted,
+            unsorted_bytes,
+            unsorted_bytes_max,
+            _folder,
+        })
+    }
+
+    /// An empty item removes the key. Both are copied, or each would keep its whole block in memory.
+    fn put(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
+        let bytes = |item: &[u8]| ROW_BYTES + key.len() + item.len();
+        self.unsorted_bytes += bytes(item);
+        self.unsorted_bytes -= self
+            .unsorted
+            .insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(item))
+            .map_or(0, |old| bytes(&old));
+        if self.unsorted_bytes < self.unsorted_bytes_max { Ok(()) } else { self.flush() }
+    }
+
+    fn flush(&mut self) -> Result<(), CliError> {
+        let mut rows = std::mem::take(&mut self.unsorted).into_iter();
+        self.unsorted_bytes = 0;
+        self.add_layer(|| Ok(rows.next().map(|(key, item)| (key, vec![item])))).map_err(without_room)?;
+
+        if self.chain.len() > LAYERS_MAX {
+            let mut all = self.directory.items(&self.chain, ROWS, &[])?;
+            self.add_layer(|| all.next()).map_err(without_room)?;
+            self.chain
+                .drain(1..)
+                .try_for_each(|merged| std::fs::remove_dir_all(self.directory.of(merged.number)))
+                .map_err(without_room)?;
+        }
+        Ok(())
+    }
+
+    fn add_layer(
+        &mut self,
+        mut next: impl FnMut() -> Result<Option<Copies>, CliError>,
+    ) -> Result<(), CliError> {
+        let mut layer =
+            Manifest { number: self.chain.first().map_or(0, |last| last.number + 1), ..Manifest::default() };
+        self.directory.begin(&layer)?;
+
+        let mut has_more = true;
+        while has_more {
+            let (mut part, mut through) = (self.directory.part(&layer, ROWS)?, Bytes::new());
+            while part.bytes < PART_BYTES
+                && let Some((key, copies)) = next()?
+            {
+                part.add(&key, &copies)?;
+                through = key;
+            }
+            has_more = part.bytes >= PART_BYTES;
+            layer.modules.entry(ROWS.to_owned()).or_default().parts.push(part.finish(&through)?);
+        }
+        self.chain.insert(0, layer);
+        Ok(())
+    }
+
+    /// The rows from a key on.
+    pub fn read(&self, from: &[u8]) -> Result<Reader, CliError> {
+        let mut rest = self.directory.items(&self.chain, ROWS, from)?;
+        Ok(Reader { next: rest.next()?, rest })
+    }
+}
+
+/// A place in an [`Extract`].
+pub struct Reader {
+    next: Option<Copies>,
+    rest: Layers,
+}
+
+impl Reader {
+    /// Takes the next item if its key is wanted.
+    pub fn next_if(&mut self, is_wanted: impl FnOnce(&Bytes) -> bool) -> Result<Option<Bytes>, CliError> {
+        let Some((_, mut copies)) = self.next.take_if(|(key, _)| is_wanted(key)) else { return Ok(None) };
+        self.next = self.rest.next()?;
+        Ok(copies.pop())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_write_counts_across_layers() {
+        let (mut extract, mut expected) = (Extract::new(10 * ROW_BYTES).unwrap(), BTreeMap::new());
+        for number in 0..400u32 {
+            let (key, item) = (
+                [(number * number % 251) as u8],
+                if number % 5 == 0 { String::new() } else { number.to_string() },
+            );
+            extract.put(&key, item.as_bytes()).unwrap();
+            expected.insert(key, item);
+        }
+        extract.flush().unwrap();
+
+        let mut reader = extract.read(&[]).unwrap();
+        let found = Vec::from_iter(std::iter::from_fn(|| reader.next_if(|_| true).unwrap()));
+        assert_eq!(found, Vec::from_iter(expected.into_values().filter(|item| !item.is_empty())));
+        assert!(extract.directory.numbers().unwrap().len() <= LAYERS_MAX);
+    }
+}

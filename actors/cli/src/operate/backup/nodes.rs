@@ -1,0 +1,73 @@
+//! The nodes that a long-running command asks. It goes on with the next one when one fails.
+
+use super::{Patience, RETRIED_FOR, RETRY_PAUSE, warn};
+use awc::http::Method;
+use bytes::Bytes;
+use ringwork_server::command::client::{CliError, NodeClient};
+use std::cell::Cell;
+use std::time::Duration;
+
+/// A service outlasts an outage of the cluster. After this time it leaves the next attempt to its manager.
+const SERVICE_RETRIED_FOR: Duration = Duration::from_secs(24 * 3600);
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+pub(super) struct Nodes {
+    clients: Vec<NodeClient>,
+    failures: Cell<usize>,
+    retried_for: Duration,
+}
+
+/// One attempt.
+pub(super) async fn post_once(
+    client: &NodeClient,
+    path: &str,
+    content_type: &str,
+    body: Bytes,
+) -> Result<Bytes, CliError> {
+    let answer =
+        client.request_with(Method::POST, path, &[("content-type", content_type)], Some(body)).await?;
+    if answer.is_success() { Ok(answer.body) } else { Err(client.refusal(&answer)) }
+}
+
+impl Nodes {
+    /// `urls` has commas between them.
+    pub(super) fn new(urls: &str, is_service: bool) -> Result<Self, CliError> {
+        let client = |url: &str| {
+            Ok(NodeClient::new(url.trim())?.for_large_items().with_answer_timeout(super::ANSWER_TIMEOUT))
+        };
+        let clients = urls.split(',').map(client).collect::<Result<_, CliError>>()?;
+        Ok(Self {
+            clients,
+            failures: Cell::new(0),
+            retried_for: if is_service { SERVICE_RETRIED_FOR } else { RETRIED_FOR },
+        })
+    }
+
+    pub(super) fn current(&self) -> &NodeClient {
+        &self.clients[self.failures.get() % self.clients.len()]
+    }
+
+    pub(super) async fn insist<T>(
+        &self,
+        ask: impl AsyncFn(&NodeClient) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let (mut patience, mut warn_at) = (Patience::new(), WARN_EVERY / 5);
+        loop {
+            match ask(self.current()).await {
+                Err(error) if Patience::may_pass(&error) && patience.failed() < self.retried_for => {
+                    if patience.failed() > warn_at {
+                        warn(&format!("trying again: {error}"));
+                        warn_at = patience.failed() + WARN_EVERY;
+                    }
+                    self.failures.update(|count| count + 1);
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    pub(super) async fn post(&self, path: &str, content_type: &str, body: Bytes) -> Result<Bytes, CliError> {
+        self.insist(async |client| post_once(client, path, content_type, body.clone()).await).await
+    }
+}

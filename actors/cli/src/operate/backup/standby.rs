@@ -1,0 +1,301 @@
+//! Restores from an archive: sends a base, and then the changes up to a cut. The cluster stores how far that is, so any
+//! later command can go on, follow further, or let it serve.
+
+use super::archive::{Archive, Base, Point, Span, lacks_archive, time};
+use super::files::Directory;
+use super::nodes::Nodes;
+use super::snapshots::SnapshotModule;
+use super::{JSON, RestoreArguments, warn};
+use bytes::Bytes;
+use ringwork_cluster::backup::rows;
+use ringwork_server::command::client::{CliError, json_line, query_string, write_line};
+use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::routes::BINARY;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::io::Write;
+use std::time::Duration;
+
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
+const POLL: Duration = Duration::from_millis(100);
+/// An interrupted command repeats about so many.
+const SEGMENTS_AT_A_TIME: usize = 300;
+
+/// How far a cluster is.
+#[derive(Clone, Serialize, Deserialize)]
+struct Applied {
+    span: u64,
+    /// Until all its items are there.
+    base: Option<Base>,
+    /// It has all changes below `cut`, and the others begin in `segment`. It may have some of those below `goal`.
+    segment: u64,
+    cut: u64,
+    goal: u64,
+    at_ms: u64,
+}
+
+pub(super) struct Standby<'a> {
+    nodes: &'a Nodes,
+    directory: &'a Directory,
+    archive: Archive,
+    id: String,
+    route: String,
+    /// The numbers of this command and of its batch. The groups refuse earlier ones.
+    turn: (u64, u64),
+    batch: Vec<u8>,
+    applied: Applied,
+    is_sealed: bool,
+    /// The rows that this command has sent.
+    pub(super) items: u64,
+    progress: Progress,
+}
+
+impl<'a> Standby<'a> {
+    /// From now on the cluster refuses calls, and takes rows only from this command. A new one begins at `point`.
+    pub(super) async fn claim(
+        nodes: &'a Nodes,
+        directory: &'a Directory,
+        archive: Archive,
+        point: &Point,
+    ) -> Result<Self, CliError> {
+        let unreadable = || {
+            CliError::Failed("the state of the standby cannot be read; is it of a later release?".to_owned())
+        };
+        let route = format!(
+            "/admin/restore/{}",
+            SnapshotModule::of(&archive.head.module).ok_or_else(unreadable)?.name
+        );
+        let id = archive.head.id.clone();
+        for step in ["follow", "begin"] {
+            nodes.post(&route, JSON, json!({ "step": step, "backup": id }).to_string().into()).await?;
+        }
+
+        let claimed = nodes
+            .post(&format!("{route}/standby"), JSON, json!({ "archive": id }).to_string().into())
+            .await?;
+        let claimed: Value = serde_json::from_slice(&claimed).map_err(|_| unreadable())?;
+        let Base { segment, cut: goal, from_ms: at_ms, .. } = point.base;
+        let new = Applied { span: point.span, base: Some(point.base.clone()), segment, cut: 0, goal, at_ms };
+        let applied =
+            claimed["progress"].as_str().map_or(Ok(new), serde_json::from_str).map_err(|_| unreadable())?;
+
+        let (turn, is_sealed) =
+            ((claimed["turn"][0].as_u64().ok_or_else(unreadable)?, 0), claimed["is_sealed"] == true);
+        Ok(Self {
+            nodes,
+            directory,
+            archive,
+            id,
+            route,
+            turn,
+            batch: Vec::new(),
+            applied,
+            is_sealed,
+            items: 0,
+            progress: Progress::new(),
+        })
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Result<(), CliError> {
+        self.nodes.post(&format!("{}{path}", self.route), JSON, body.to_string().into()).await.map(drop)
+    }
+
+    /// Sends the batch, and stores the progress after it.
+    async fn note(&mut self) -> Result<(), CliError> {
+        self.flush().await?;
+        self.turn.1 += 1;
+        let (progress, until_ms) = (json!(self.applied).to_string(), self.applied.at_ms);
+        let standby = json!({ "turn": self.turn, "progress": progress, "until_ms": until_ms, "is_sealed": self.is_sealed });
+        self.post("/standby", json!({ "archive": self.id, "standby": standby })).await
+    }
+
+    async fn add(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
+        rows::put(&mut self.batch, key, item);
+        self.items += 1;
+        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush().await }
+    }
+
+    async fn flush(&mut self) -> Result<(), CliError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.progress
+            .show(|| format!("restoring from {}: {} items so far", time(self.applied.at_ms), self.items));
+
+        self.turn.1 += 1;
+        let query = [
+            ("archive", self.id.clone()),
+            ("command", self.turn.0.to_string()),
+            ("batch", self.turn.1.to_string()),
+        ];
+        let (path, batch) =
+            (format!("{}/rows{}", self.route, query_string(&query)), std::mem::take(&mut self.batch));
+        self.nodes.post(&path, BINARY, Bytes::from(batch)).await.map(drop)
+    }
+
+    async fn send_base(&mut self, base: Base) -> Result<(), CliError> {
+        let (manifest, module) = (base.manifest(self.directory)?, self.archive.head.module.clone());
+        self.directory.verify(&manifest, |name| name == module, &mut self.progress)?;
+        self.note().await?;
+
+        let mut items = self.directory.items(&[manifest], &module, &[])?;
+        while let Some((key, copies)) = items.next()? {
+            for copy in copies {
+                self.add(&key, &copy).await?;
+            }
+        }
+        self.applied.base = None;
+        self.note().await
+    }
+
+    /// The segments before `end` have all changes below `cut`.
+    async fn send_changes(&mut self, end: u64, cut: u64, at_ms: u64) -> Result<(), CliError> {
+        let (segments, cuts) = (self.applied.segment..end, self.applied.cut..cut);
+        if !cuts.is_empty() {
+            // A damaged segment must not leave the cluster between two cuts.
+            segments.clone().try_for_each(|number| self.archive.segment(number).map(drop))?;
+            self.applied.goal = self.applied.goal.max(cut);
+            self.note().await?;
+
+            let mut unfinished = None;
+            for number in segments {
+                let (changes, has_later) = self.archive.changes(number, &cuts)?;
+                unfinished = unfinished.or(has_later.then_some(number));
+                for (key, item) in changes {
+                    self.add(&key, &item).await?;
+                }
+            }
+            (self.applied.segment, self.applied.cut) = (unfinished.unwrap_or(end), cut);
+        }
+
+        if std::mem::replace(&mut self.applied.at_ms, at_ms) == at_ms && cuts.is_empty() {
+            Ok(())
+        } else {
+            self.note().await
+        }
+    }
+
+    fn cannot_go_on(&self, why: &str) -> CliError {
+        let at = time(self.applied.at_ms);
+        CliError::Failed(format!(
+            "{why}. The cluster has the entities of {at}: '--finish --as-is' serves those. Otherwise begin anew with \
+             empty data directories"
+        ))
+    }
+
+    async fn reach(&mut self, point: &Point) -> Result<(), CliError> {
+        let oldest = self
+            .archive
+            .head
+            .spans()
+            .find(|span| span.number == point.span)
+            .and_then(|span| span.bases.first());
+        match () {
+            () if self.is_sealed => return Ok(()),
+            () if point.span != self.applied.span || self.archive.head.id != self.id => {
+                return Err(self.cannot_go_on("the archive has a gap"));
+            }
+            () if oldest.is_some_and(|it| it.segment > self.applied.segment) => {
+                return Err(self.cannot_go_on("the archive no longer has the next changes"));
+            }
+            () if point.cut < self.applied.goal => {
+                return Err(self.cannot_go_on("a standby cannot go back in time"));
+            }
+            () => {}
+        }
+        if let Some(base) = self.applied.base.clone() {
+            self.send_base(base).await?;
+        }
+
+        for end in (self.applied.segment..point.end_segment).step_by(SEGMENTS_AT_A_TIME).skip(1) {
+            let (reach, _) = self.archive.segment(end - 1)?;
+            self.send_changes(end, reach.cut.min(point.cut), reach.until_ms).await?;
+        }
+        self.send_changes(point.end_segment, point.cut, point.at_ms).await
+    }
+
+    /// Lets the cluster serve. Returns the time of its state.
+    pub(super) async fn finish(&mut self, point: Option<&Point>) -> Result<u64, CliError> {
+        if let Some(point) = point {
+            self.reach(point).await?;
+        }
+        if self.applied.cut < self.applied.goal {
+            return Err(CliError::Failed(
+                "the cluster has only a part of its last changes; finish it without --as-is".to_owned(),
+            ));
+        }
+
+        if !std::mem::replace(&mut self.is_sealed, true) {
+            self.note().await?;
+        }
+        self.post("", json!({ "step": "finish", "backup": self.id })).await?;
+        Ok(self.applied.at_ms)
+    }
+
+    /// Returns at the last state of a closed source, if `finishes`.
+    async fn follow(&mut self, finishes: bool) -> Result<Option<Point>, CliError> {
+        while !self.is_sealed {
+            let own =
+                self.archive.head.spans().find(|span| span.number == self.applied.span).and_then(Span::last);
+            let point = own.ok_or_else(|| self.cannot_go_on("the archive has a gap"))?;
+            self.reach(&point).await?;
+
+            if point.span != self.archive.head.span.number {
+                return Err(self.cannot_go_on("the archive has a gap"));
+            }
+            if finishes && point.is_final {
+                return Ok(Some(point));
+            }
+            tokio::time::sleep(POLL).await;
+            self.archive.refresh()?;
+        }
+        Ok(None)
+    }
+}
+
+/// The newest state, without a look at its segments. A standby that has them does not read them again.
+async fn newest(arguments: &RestoreArguments) -> Result<(Archive, Point), CliError> {
+    let mut archive =
+        Archive::open(&arguments.directory)?.ok_or_else(|| lacks_archive(&arguments.directory))?;
+    if arguments.follow && archive.head.span.bases.is_empty() {
+        warn("waiting for the archive's full backup");
+        while archive.head.span.bases.is_empty() {
+            tokio::time::sleep(POLL).await;
+            archive.refresh()?;
+        }
+    }
+
+    let last = archive.head.spans().rev().find_map(Span::last).filter(|_| arguments.at.is_none());
+    last.map_or_else(|| archive.point(arguments.at), Ok).map(|point| (archive, point))
+}
+
+/// `restore` with `--follow`, `--finish` or both.
+pub(super) async fn run(
+    nodes: &Nodes,
+    arguments: &RestoreArguments,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let (directory, (archive, point)) = (Directory::open(&arguments.directory)?, newest(arguments).await?);
+    let mut standby = Standby::claim(nodes, &directory, archive, &point).await?;
+
+    // The command before this one may have come further meanwhile.
+    let (archive, point) = newest(arguments).await?;
+    standby.archive = archive;
+    let point = match arguments.follow {
+        true => standby.follow(arguments.finish).await?,
+        false => (!arguments.as_is).then_some(point),
+    };
+
+    let at = time(standby.finish(point.as_ref()).await?);
+    let is_whole = point.is_some_and(|point| point.is_final && point.cut == standby.applied.cut);
+    let loss = if is_whole {
+        "the source is closed, and no call is lost"
+    } else {
+        "later calls are lost; keep the source from serving"
+    };
+    drop(standby);
+    match arguments.node.json {
+        true => write_line(output, &json_line(&json!({ "at": at, "source_closed": is_whole }))),
+        false => write_line(output, &format!("the entities serve, as they were at {at}; {loss}")),
+    }
+}

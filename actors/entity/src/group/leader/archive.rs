@@ -1,0 +1,152 @@
+//! A leader's part in a continuous backup, and in closing the entities for a move to another cluster.
+
+use super::Leader;
+use super::pending::{Cuts, Deferred};
+use crate::call::protocol::{ArchiveTask, Fault, Lags, Peeked, Read, ReplyTo, SKIPPED_TERMS, encoded};
+use crate::error::EntityError;
+use crate::store::archive::Reader;
+use crate::store::rows::{ARCHIVE, CLOSED, CUT};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, stored};
+
+/// An idle group gets a cut after this time, so that its next leader knows the lag.
+const IDLE_CUT_MS: u64 = 30_000;
+/// A standby takes over within this time. Calls wait until then, so that it takes their next attempt.
+const CALLS_WAIT_MS: u64 = 3000;
+
+impl Leader {
+    pub(super) fn open_cuts(&mut self) -> Result<(), EntityError> {
+        self.pending.cuts = None;
+        if self.reader.is_some() {
+            let present = self
+                .pending
+                .get(CUT)?
+                .and_then(|cut| cut.first_chunk().copied())
+                .map_or(0, u64::from_be_bytes);
+            self.local.caller.cut.raise(present);
+            self.pending.cuts = Some(Cuts { caller: self.local.caller.clone(), present, changed: present });
+        }
+        Ok(())
+    }
+
+    /// The entries up to this one can be removed.
+    pub(crate) fn archived_index(&self) -> u64 {
+        self.reader.as_ref().map_or(u64::MAX, |reader| reader.place.index)
+    }
+
+    pub(crate) fn lags(&self) -> Lags {
+        let since = |ms| self.now_ms().saturating_sub(ms) / 1000;
+        Lags {
+            archive_seconds: self.reader.as_ref().map(|reader| since(reader.until_ms)),
+            standby_seconds: self
+                .standby
+                .as_ref()
+                .filter(|_| self.is_restoring())
+                .and_then(|it| it.until_ms)
+                .map(since),
+            closed: self.closed_ms.is_some(),
+        }
+    }
+
+    /// Whether it takes no calls, and runs no jobs.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_restoring() || self.closed_ms.is_some()
+    }
+
+    pub(super) fn has_just_closed(&self) -> bool {
+        self.closed_ms.is_some_and(|ms| ms.abs_diff(self.now_ms()) < CALLS_WAIT_MS)
+    }
+
+    pub(super) fn refusal_while_closed(&self) -> EntityError {
+        let why = match (self.is_restoring(), &self.standby) {
+            (true, None) => "entities are being restored; if that was interrupted, run the restore again",
+            (true, Some(_)) => {
+                "this cluster is a standby for entities; 'restore DIR --finish' makes it serve"
+            }
+            (false, _) => "the entities of this cluster are closed; they may have moved to another one",
+        };
+        EntityError::Refused(why.to_owned())
+    }
+
+    pub(super) fn put_own_row(
+        &mut self,
+        row: &'static [u8],
+        value: Option<impl Wire>,
+    ) -> Result<(), EntityError> {
+        self.pending.write([(row.into(), value.as_ref().map(stored).transpose()?.map(Into::into))].into());
+        Ok(())
+    }
+
+    pub(super) fn take_for_archive(&mut self, task: ArchiveTask, reply: ReplyTo) {
+        let needs_position = matches!(task, ArchiveTask::Begin(_) | ArchiveTask::Cut(_));
+        match self.answer_archive(task) {
+            Ok(_) if needs_position => self.pending.defer(Deferred::Read(Read::Members, reply)),
+            answer => self.pending.reply(reply, answer),
+        }
+    }
+
+    fn answer_archive(&mut self, task: ArchiveTask) -> Result<Blob, Fault> {
+        match task {
+            ArchiveTask::Begin(archive) => self.begin_archive(archive)?,
+            ArchiveTask::Peek(reader, complete_cut) => return encoded(&self.peek(reader, complete_cut)?),
+            // This write also raises the cut.
+            ArchiveTask::Cut(reader) if self.follows(&reader) => self.put_own_row(ARCHIVE, Some(reader))?,
+            ArchiveTask::Cut(_) => {
+                return Err(EntityError::Refused("the archive has a gap".to_owned()).into());
+            }
+            ArchiveTask::Stop => {
+                (self.reader, self.pending.cuts) = (None, None);
+                self.put_own_row(ARCHIVE, None::<Reader>)?;
+            }
+
+            ArchiveTask::Close(closes) => {
+                self.closed_ms = closes.then(|| self.closed_ms.unwrap_or(self.now_ms()));
+                self.put_own_row(CLOSED, self.closed_ms)?;
+                self.receipts.begin_grace(self.now());
+            }
+            ArchiveTask::Lags => return encoded(&self.lags()),
+            ArchiveTask::Claim(archive, command) => return encoded(&self.claim(&archive, command)?),
+            ArchiveTask::Apply(archive, turn, rows) => self.apply(archive, turn, rows)?,
+            ArchiveTask::Note(archive, standby) => self.note_progress(&archive, standby)?,
+            ArchiveTask::Stage(staged) => self.stage(staged)?,
+        }
+        Ok(Blob::default())
+    }
+
+    fn begin_archive(&mut self, archive: String) -> Result<(), EntityError> {
+        if self.is_restoring() {
+            return Err(self.refusal_while_closed());
+        }
+        if self.reader.as_ref().is_some_and(|reader| reader.archive != archive) {
+            return Err(EntityError::Wrong(
+                "another archive follows this cluster; end it, and run 'backup DIR --stop'".to_owned(),
+            ));
+        }
+
+        let until_ms = self.reader.as_ref().map_or(self.now_ms(), |reader| reader.until_ms);
+        self.reader = Some(Reader { archive, place: Default::default(), until_ms });
+        self.open_cuts()?;
+        self.put_own_row(ARCHIVE, self.reader.clone())
+    }
+
+    /// `entities recover` skips terms, and may have begun with rows of which some are missing.
+    fn follows(&self, reader: &Reader) -> bool {
+        let is_known = self.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
+        is_known && self.term.checked_sub(reader.place.term).is_some_and(|terms| terms < SKIPPED_TERMS / 2)
+    }
+
+    fn peek(&mut self, reader: Reader, complete_cut: u64) -> Result<Peeked, EntityError> {
+        if !self.follows(&reader) {
+            return Ok(Peeked::Gap);
+        }
+
+        let is_stale = self
+            .pending
+            .read::<Reader>(ARCHIVE)?
+            .is_none_or(|it| it.until_ms.abs_diff(reader.until_ms) > IDLE_CUT_MS);
+        let has_changed =
+            is_stale || self.pending.cuts.as_ref().is_none_or(|cuts| cuts.changed >= complete_cut);
+        self.reader = Some(reader);
+        Ok(Peeked::Follows { has_changed, is_closed: self.closed_ms.is_some() })
+    }
+}

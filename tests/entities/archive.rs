@@ -1,0 +1,238 @@
+//! Archives, standbys, repairs and exports, with real processes.
+
+use crate::nodes::{LEDGER, launch, run, shown};
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::wait::wait_until;
+use serde_json::{Value, json};
+use std::process::{Child, Command, Stdio};
+
+/// A command that keeps running until it is dropped.
+struct Service(Child);
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+struct Site {
+    node: RunningNode,
+    directory: tempfile::TempDir,
+}
+
+impl Site {
+    fn new(ring_size: u32) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let node =
+            launch(directory.path()).set(&[&format!("cluster.ring_size={ring_size}")]).attempt().unwrap();
+        Self { node, directory }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).display().to_string()
+    }
+
+    fn run(&self, line: &str) -> String {
+        run(&self.node, line).unwrap()
+    }
+
+    fn refuses(&self, line: &str, why: &str) {
+        let error = run(&self.node, line).unwrap_err();
+        assert!(error.contains(why), "{line}: {error}");
+    }
+
+    fn serve(&self, line: &str) -> Service {
+        let mut command = Command::new(LEDGER);
+        command
+            .args(line.split(' '))
+            .args(["--node", &self.node.url()])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        Service(command.spawn().unwrap())
+    }
+
+    fn post(&self, path: &str, body: Value) {
+        let answer = self.node.ask("POST", path, &body.to_string());
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+
+    fn deposit(&self, key: &str, cents: u64) {
+        self.post(&format!("/accounts/{key}/deposit"), json!({ "cents": cents }));
+    }
+
+    fn balance(&self, key: &str) -> String {
+        self.node.ask("GET", &format!("/accounts/{key}/balance"), "").body
+    }
+
+    fn verified(&self) -> Value {
+        let report = run(&self.node, &format!("backup {} --verify --json", self.path("a")));
+        report.map_or(Value::Null, |report| serde_json::from_str(&report).unwrap())
+    }
+
+    /// Waits until the archive `a` covers a second that has not begun yet, and returns that.
+    fn next_second(&self) -> String {
+        let now = Command::new("date").args(["-u", "+%FT%TZ"]).output().unwrap().stdout;
+        let mut end = String::new();
+        wait_until("the archive goes on", || {
+            end = self.verified()["archive"]
+                .as_array()
+                .and_then(|all| all.last()?[1].as_str())
+                .unwrap_or_default()
+                .to_owned();
+            end.as_bytes() > now.trim_ascii()
+        });
+        end
+    }
+
+    /// The directory `a`, and the command that writes it.
+    fn archive(&self, options: &str) -> (String, Service) {
+        let service = self.serve(&format!("backup {} --follow{options}", self.path("a")));
+        self.next_second();
+        (self.path("a"), service)
+    }
+
+    fn wait_as_standby(&self) {
+        wait_until("it follows", || self.run("entities status").contains("this standby is"));
+    }
+}
+
+#[test]
+fn any_second_is_restored() {
+    let source = Site::new(8);
+    source.deposit("ann", 1);
+    drop(source.archive(""));
+    source.deposit("ann", 2);
+    let (path, service) = source.archive("");
+    let at = source.next_second();
+    source.deposit("ann", 4);
+    source.next_second();
+    drop(service);
+
+    let [earlier, newest] = [12, 8].map(Site::new);
+    earlier.refuses(&format!("restore {path} --at 2020-01-01T00:00:00Z"), "the archive covers");
+    earlier.run(&format!("restore {path} --at {at}"));
+    earlier.refuses(&format!("restore {path}"), "the cluster has entities");
+    earlier.refuses(&format!("backup {path} --follow"), "another cluster");
+    source.refuses(&format!("backup {path}"), "has an archive");
+    source.refuses(&format!("backup {} --follow", source.path("b")), "another archive");
+
+    let file = format!("{path}/archive/000000/000000001.lz4");
+    let intact = std::fs::read(&file).unwrap();
+    for wrong in [intact[1..].to_vec(), Vec::new(), std::fs::read(file.replace("1.lz4", "2.lz4")).unwrap()] {
+        std::fs::write(&file, wrong).unwrap();
+        newest.refuses(&format!("backup {path} --verify"), "000000001.lz4");
+        newest.refuses(&format!("restore {path}"), "000000001.lz4");
+    }
+    std::fs::write(&file, intact).unwrap();
+    newest.run(&format!("restore {path}"));
+    assert_eq!([earlier.balance("ann"), newest.balance("ann")], ["3", "7"]);
+}
+
+#[test]
+fn old_files_are_removed() {
+    let source = Site::new(8);
+    let (path, service) = source.archive(" --keep 4s");
+    source.deposit("ann", 1);
+    let is_gone = |name| !std::fs::exists(format!("{path}/{name}")).unwrap();
+    wait_until("they are gone", || is_gone("backup-2") && is_gone("archive/000000/000000001.lz4"));
+
+    drop(service);
+    assert!(source.run(&format!("export --from {path}")).contains(r#"{"cents":1}"#));
+}
+
+#[test]
+fn a_move_loses_nothing() {
+    let [old, new] = [8, 24].map(Site::new);
+    let (path, _service) = old.archive("");
+    let mut earlier = new.serve(&format!("restore {path} --follow"));
+    new.wait_as_standby();
+    assert!(new.balance("ann").contains("is a standby"));
+
+    let _later = new.serve(&format!("restore {path} --follow --finish"));
+    wait_until("the earlier one ends", || earlier.0.try_wait().unwrap().is_some());
+    old.deposit("ann", 5);
+    old.post("/accounts/ann/transfer", json!({ "to": "bob", "cents": 2 }));
+    old.run("entities close");
+    assert!(old.balance("ann").contains("are closed"));
+    wait_until("it serves", || [new.balance("ann"), new.balance("bob")] == ["3", "2"]);
+
+    old.run("entities open");
+    assert_eq!(old.balance("ann"), "3");
+}
+
+#[test]
+fn a_gap_stops_a_standby() {
+    let [source, standby] = [8, 8].map(Site::new);
+    source.deposit("ann", 1);
+    let (path, service) = source.archive("");
+    let mut follower = standby.serve(&format!("restore {path} --follow"));
+    standby.wait_as_standby();
+
+    drop(service);
+    source.run(&format!("backup {path} --stop"));
+    source.deposit("ann", 2);
+    let _again = source.archive("");
+    assert_eq!(source.verified()["archive"].as_array().unwrap().len(), 2);
+
+    wait_until("it ends", || follower.0.try_wait().unwrap().is_some());
+    standby.refuses(&format!("restore {path} --finish"), "has a gap");
+    standby.run(&format!("restore {path} --finish --as-is"));
+    assert_eq!(standby.balance("ann"), "1");
+}
+
+#[test]
+fn a_rollback_repairs_its_keys() {
+    let site = Site::new(8);
+    let (path, _service) = site.archive("");
+    let write = |round: u64| {
+        for (key, count) in [("b", 3000), ("aa", 3), ("c", 1)] {
+            site.post(&format!("/lists/{key}/fill"), json!({ "count": count }));
+        }
+        site.post("/notes/n/put", json!({ "text": format!("round {round}") }));
+        site.post("/probes/p/change", json!({ "token": round, "also": [] }));
+        ["ann", "anna", "bob"].into_iter().for_each(|key| site.deposit(key, 1));
+    };
+    write(1);
+    let only = "--only entity:lists --only entity:notes/n --only entity:probes --only entity:accounts/ann";
+    let (before, at) = (site.run(&format!("export {only}")), site.next_second());
+    write(2);
+    site.post("/lists/new/fill", json!({ "count": 1 }));
+    site.run("entities delete accounts bob --yes");
+
+    let rollback = format!("restore {path} --at {at} --rollback {only}");
+    assert!(site.run(&format!("{rollback} --dry-run")).contains("0 added, 6 changed, 1 removed"));
+    assert_eq!(site.balance("ann"), "2");
+    site.run(&format!("{rollback} --yes"));
+    assert!(site.run(&format!("export {only}")) == before);
+    assert!(site.node.ask("GET", "/notes/by_start", "").body.contains("round 1"));
+    assert_eq!(shown(&site.node, "probes", "p")["newest_event"], 3);
+
+    assert!(site.run(&format!("restore {path} --at {at} --undelete")).contains("1 added, 0 changed"));
+    assert_eq!(["ann", "anna", "bob"].map(|key| site.balance(key)), ["1", "2", "1"]);
+
+    // The repair is in the archive, too.
+    site.next_second();
+    assert!(site.run(&format!("export --from {path}")) == site.run("export"));
+}
+
+#[test]
+fn an_export_is_imported() {
+    let [source, target] = [8, 12].map(Site::new);
+    source.deposit("a%2F%C3%A9%22", u64::MAX);
+    (0..3).for_each(|_| source.post("/lists/a/fill", json!({ "count": 2000 })));
+    source.post("/lists/a/rotate", json!({ "text": "x" }));
+
+    let (lines, file) = (source.run("export"), source.path("lines"));
+    std::fs::write(&file, &lines).unwrap();
+    assert_eq!(target.run(&format!("import {file}")), "imported 2 lines\n");
+    assert!(target.run("export") == lines);
+    assert_eq!(target.node.ask("GET", "/lists/a/numbers", "").body, r#"{"start":1,"end":6001}"#);
+
+    let large = format!(r#""cents":"{}","more":"#, "x".repeat(16 << 20));
+    for (right, wrong, why) in
+        [("\"version\":1", "\"version\":2", "has version 2"), ("\"cents\":", &large, "up to 16777216")]
+    {
+        std::fs::write(&file, lines.replace(right, wrong)).unwrap();
+        target.refuses(&format!("import {file}"), why);
+    }
+}
