@@ -54,6 +54,7 @@ enum Stage {
     Placed,
     Reserved,
     Paying,
+    #[serde(alias = "paid")]
     Shipped,
     SoldOut,
     Expired,

@@ -1,6 +1,7 @@
 //! Three nodes beside Redis with two replicas and three nodes of NATS JetStream. All run at the same time, and are
 //! loaded in turn.
 
+mod archive;
 mod client;
 mod collections;
 pub mod costs;

@@ -151,6 +151,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has runs of workflows that cannot go on."
           description: "The command 'entities runs --stuck' says why."
+      - alert: RingworkArchiveLags
+        expr: ringwork_entity_archive_lag_seconds > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of the entities of {{ $labels.instance }} is behind."
+          description: "See whether the command 'backup --follow' runs, and what it says."
+      - alert: RingworkStandbyLags
+        expr: ringwork_entity_standby_lag_seconds > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby of the entities of {{ $labels.instance }} is behind."
+          description: "See whether the command 'restore --follow' runs, and what it says."
       - alert: RingworkLinkLags
         expr: ringwork_replication_lag_seconds > 300
         for: 1m

@@ -144,6 +144,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_entity_archive_lag_seconds{job="well"}', values: 2x600}
+      - {series: 'ringwork_entity_archive_lag_seconds{job="ill"}', values: 70x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkArchiveLags", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_entity_standby_lag_seconds{job="well"}', values: 2x600}
+      - {series: 'ringwork_entity_standby_lag_seconds{job="ill"}', values: 70x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkStandbyLags", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_entity_runs_stuck{job="well"}', values: 0x600}
       - {series: 'ringwork_entity_runs_stuck{job="ill"}', values: 2x600}
     promql_expr_test:

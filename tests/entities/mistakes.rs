@@ -84,6 +84,8 @@ impl Process {
     #[workflow]
     async fn races(flow: &Flow<Self>) { tokio::select!(() = flow.read("a", |_| ()) => ()) } // error: a race drops
     #[workflow]
+    async fn late(f: &Flow<Self>) { tokio::time::timeout(Default::default(), f.read("a", |_| ())); } // error: timer
+    #[workflow]
     async fn timed(_flow: &Flow<Self>) { let _ = std::time::SystemTime::now(); } // error: read the clock in
 }
 

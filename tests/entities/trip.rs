@@ -97,6 +97,11 @@ impl Trip {
     #[workflow]
     async fn faulty(flow: &Flow<Self>, fault: String) {
         flow.call("first", flow.own().book(1, 0)).await;
+        if fault == "late" {
+            let is_approved = flow.until("approval", 60 * SECOND, |trip| !trip.approved.is_empty()).await;
+            return flow.call("second", flow.own().book(2, (is_approved == Ok(true)).into())).await;
+        }
+
         let work = async |id| match &*fault {
             "fail" => outside(0, "work", id, 0).await.and(Err(format!("<b>no</b> for {id}"))),
             "hang" => std::future::pending().await,

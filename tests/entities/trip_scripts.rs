@@ -256,3 +256,19 @@ fn a_new_leader_tries_once_more() {
     };
     assert_eq!(run_script(NodeBuilder::entity::<Trip>, 1, script), [""; 0]);
 }
+
+#[test]
+fn a_late_signal_does_not_count() {
+    passes(async |client| {
+        // The others take all places of the key for ten minutes.
+        for (name, fault) in std::iter::once("late").chain(["hang"; 35]).enumerate() {
+            client.at("a").start_faulty(name.to_string(), fault.into()).await.unwrap();
+        }
+        pause(90_000).await;
+        client.at("a").approve(1).await.unwrap();
+        assert_eq!(client.runs("a").await.unwrap().len(), 36);
+
+        pause(600_000).await;
+        assert!(client.at("a").bookings().await.unwrap().contains(&(2, 0)));
+    });
+}

@@ -34,6 +34,7 @@ impl Notes {
             ("twice", _) => _ = flow.both(number(flow, "n"), number(flow, "n")).await,
             ("race", _) => _ = select(pin!(flow.sleep("long", DAY)), pin!(number(flow, "n"))).await,
             ("foreign", _) => std::future::pending().await,
+            ("id", _) => _ = flow.id_of("typo"),
             ("panic", _) => panic!("as asked"),
             ("type", true) => _ = flow.step("n", async |_| Ok(String::new())).await,
             ("kind", true) => flow.sleep("n", DAY).await?,
@@ -80,6 +81,7 @@ fn mistakes_say_what_to_write() {
         ("race", r#"sleep "long": it was dropped"#),
         ("foreign", "Put that into `flow.step`"),
         ("panic", "has panicked: as asked"),
+        ("id", "has begun"),
         ("type", "Keep its type"),
         ("kind", "another name"),
         ("name", "255 bytes"),
@@ -112,6 +114,14 @@ async fn a_replay_keeps_the_order_of_branches() {
 fn attempts_have_a_limit() {
     let test = started(Notes::later().branches(1), Err("no".into()));
     assert_eq!((test.steps().len(), test.runs()), (32, vec![r#"r: step "n/0""#.to_owned()]));
+}
+
+#[test]
+fn a_deleted_key_starts_no_run() {
+    let mut context = Context::for_test("a", 0);
+    context.delete();
+    context.run("r", Notes::later().branches(1));
+    assert!(context.recorded().concat().contains("cannot start a run"));
 }
 
 fn start_faulty(node: &RunningNode, fault: &str) {
@@ -155,6 +165,8 @@ fn operators_retry_and_cancel() {
     run(&node, "entities retry trips fail r").unwrap();
     wait_until("it counts anew", || failures() < Some(4));
 
+    let id = shown(&node, "trips", "fail")["runs"][0]["id"].as_str().unwrap().to_owned();
+    wait_for(&node, &format!("outbox drop {id}"), "entities cancel");
     run(&node, "entities cancel trips fail r --force").unwrap();
     assert_eq!(run(&node, "entities runs trips"), Ok(String::new()));
     assert!(run(&node, "entities retry trips fail r").unwrap_err().contains("has no run"));

@@ -106,6 +106,15 @@ impl Block<'_> {
                         "a race drops an await: use `flow.both` or `flow.all`, and `until` for a deadline",
                     );
                 }
+                ([.., "timeout" | "timeout_at", _], TokenTree::Group(arguments))
+                    if AWAITS.iter().any(|kind| {
+                        arguments.to_string().replace(' ', "").contains(&format!("{}.{kind}(", self.flow))
+                    }) =>
+                {
+                    return refuse(
+                        "this timer is not recorded: for a deadline, use `until`, or `within` of a step",
+                    );
+                }
                 ([.., clock, ":", ":", "now"], _) if CLOCKS.contains(clock) => {
                     return refuse(
                         "this differs each time that the run resumes: read the clock in a `flow.step`",

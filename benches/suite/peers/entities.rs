@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{collections, compare, middle, servers, sockets, workflows};
+use super::{archive, collections, compare, middle, servers, sockets, workflows};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,8 +11,18 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 8] =
-    ["calls", "collections", "ten-million", "before", "idle", "sockets", "workflows", "sleeping"];
+pub const PARTS: [&str; 10] = [
+    "calls",
+    "collections",
+    "ten-million",
+    "before",
+    "idle",
+    "sockets",
+    "workflows",
+    "sleeping",
+    "archive",
+    "large-archive",
+];
 const ENTITY_BYTES: usize = 1024;
 const IDLE_KEYS: [u64; 2] = [100_000, 1_000_000];
 /// Until then the receipts of the last calls are removed, and the store merges its files.
@@ -158,6 +168,12 @@ pub async fn measure(
     }
     if is_wanted("sleeping") {
         workflows::sleeping(suite, &trips, table).await?;
+    }
+    if is_wanted("archive") {
+        archive::costs(suite, &programs, table).await?;
+    }
+    if is_wanted("large-archive") {
+        archive::memory(suite, &trips, table).await?;
     }
     if is_wanted("idle") { idle(suite, &programs, table).await } else { Ok(()) }
 }

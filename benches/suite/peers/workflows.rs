@@ -3,7 +3,7 @@
 use super::client::{Client, Protocol};
 use super::entities::IDLE_AFTER;
 use crate::members::idle_percents;
-use crate::node::{Cluster, Programs, now, until};
+use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
 use futures_util::future::try_join_all;
@@ -80,18 +80,24 @@ pub async fn costs(suite: &Suite, programs: &Programs, table: &mut Table) -> Out
     Ok(())
 }
 
+/// Creates the trips with these numbers.
+pub async fn fill(node: &Process, numbers: std::ops::Range<u64>, sleeps: bool) -> Outcome {
+    let mut client = Client::connect(Protocol::Http, node.http).await?;
+    for first in numbers.step_by(FILLED_AT_A_TIME as usize) {
+        client.post(&format!("/trips/{first}/fill/{}/{sleeps}", first + FILLED_AT_A_TIME), "").await?;
+    }
+    Ok(())
+}
+
 /// Two single nodes have the same keys. Those of the first have a run each.
 pub async fn sleeping(suite: &Suite, programs: &Programs, table: &mut Table) -> Outcome {
-    let fill = async |(host, sleeps)| {
+    let start = async |(host, sleeps)| {
         let (cluster, _) =
             Cluster::start_at(host, programs, &suite.directory.path().join("sleeping"), 1, &[])?;
-        let mut client = Client::connect(Protocol::Http, cluster.node(0)?.http).await?;
-        for first in (0..SLEEPING).step_by(FILLED_AT_A_TIME as usize) {
-            client.post(&format!("/trips/{first}/fill/{}/{sleeps}", first + FILLED_AT_A_TIME), "").await?;
-        }
+        fill(cluster.node(0)?, 0..SLEEPING, sleeps).await?;
         Outcome::Ok(cluster)
     };
-    let clusters = try_join_all([(91, true), (92, false)].map(&fill)).await?;
+    let clusters = try_join_all([(91, true), (92, false)].map(&start)).await?;
     let (with, without) = (clusters[0].node(0)?, clusters[1].node(0)?);
 
     tokio::time::sleep(IDLE_AFTER).await;

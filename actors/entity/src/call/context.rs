@@ -266,6 +266,7 @@ impl Context {
     /// Starts a run of a workflow when this call is committed. The call fails if the key has a run of this name.
     pub fn run(&mut self, name: &str, call: RunCall) {
         self.change_run(name, (call.effect)(name), Schedule::Run(call.entity));
+        self.refuse_deleted_runs();
     }
 
     /// Lets the waits of a run return `Cancelled` from now on, if there is one of this name. Its steps and calls go on,
@@ -283,6 +284,16 @@ impl Context {
     /// The next call begins with the default.
     pub fn delete(&mut self) {
         self.effects.deletes = true;
+        self.refuse_deleted_runs();
+    }
+
+    fn refuse_deleted_runs(&mut self) {
+        if self.effects.deletes
+            && self.effects.jobs.iter().any(|(_, schedule)| matches!(schedule, Schedule::Run(_)))
+        {
+            let why = "a call that deletes its key cannot start a run; send the key a message that does";
+            self.error.get_or_insert(EntityError::Failed(why.to_owned()));
+        }
     }
 }
 

@@ -165,9 +165,11 @@ impl<E: Entity> Flow<E> {
         shared_value(&self.journal.host.shared())
     }
 
-    /// The id that the step with this name gets, for another step that undoes it.
+    /// The id of an earlier step, for the one that undoes it. An unknown name stops the run.
     pub fn id_of(&self, step: impl AwaitName) -> CallId {
-        self.journal.id_of(&step.into_await_name())
+        let name = step.into_await_name();
+        assert!(self.journal.progress.borrow().places.contains_key(&*name), "no step {name:?} has begun");
+        self.journal.id_of(&name)
     }
 
     /// Makes calls to a key, as in `flow.call("reserve", flow.at::<Stock>("tea").take(1))`.

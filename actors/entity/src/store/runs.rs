@@ -42,6 +42,8 @@ pub(crate) struct Run {
     pub(crate) is_cancelled: bool,
     /// A change of the state has to wake it.
     pub(crate) has_condition: bool,
+    /// When such a change has woken it. Its conditions were false until then.
+    pub(crate) changed_ms: u64,
     pub(crate) is_stuck: bool,
     /// How often an operator has had it tried again.
     pub(crate) retries: u32,

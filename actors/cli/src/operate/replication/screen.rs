@@ -92,7 +92,7 @@ pub(super) fn write_notes(status: &ReplicationStatus, output: &mut dyn Write) ->
         }
     }
     lines.extend(delay_by_members(status));
-    lines.extend(status.has_entities.then(|| "entities are not linked; only backups have them".to_owned()));
+    lines.extend(status.has_entities.then(|| "entities are not linked; see 'backup --follow'".to_owned()));
     lines.extend(status.problem.iter().map(|problem| format!("problem: {problem}")));
     lines.iter().try_for_each(|line| write_line(output, &printable(line)))
 }

@@ -60,13 +60,18 @@ impl Claim<'_> {
             if let Some(recorded) = self.replay().await {
                 return recorded;
             }
-            if self.entry().record.due_ms == 0 {
+            let deadline_ms = self.entry().record.due_ms;
+            if deadline_ms == 0 {
                 self.change(|record| record.due_ms = due_ms);
             }
 
             let ended = self.block(|is_due| match holds {
                 _ if self.journal.run.borrow().is_cancelled => Some(None),
                 None => is_due.then(|| Some(recordable(&()))),
+                // The run has had no place at its deadline, and the signal has come afterwards.
+                Some(_) if is_due && (1..self.journal.run.borrow().changed_ms).contains(&deadline_ms) => {
+                    Some(Some(recordable(&false)))
+                }
                 Some(holds) => match holds() {
                     Ok(false) if !is_due => None,
                     found => Some(Some(found.and_then(|holds| recordable(&holds)))),

@@ -34,7 +34,7 @@ pub(crate) struct Entry {
 pub(crate) struct Progress {
     /// Their places name them below.
     pub(crate) entries: Vec<Entry>,
-    places: HashMap<Rc<str>, usize>,
+    pub(super) places: HashMap<Rc<str>, usize>,
     bytes: usize,
     /// The places that have to be stored.
     pub(crate) changed: Vec<usize>,

@@ -250,7 +250,7 @@ impl Leader {
             let (node, name) = (&self.local.node.name, workflow_of(&active.job).unwrap_or_default());
             return Ok(Err(format!(
                 "node {node} lacks version {} of the workflow {name}. Finish the deploy; \
-                 after a rename, add `#[formerly]`",
+                 after a rename, add `#[formerly]`; to go back, give the old code a higher version",
                 run.last_version
             )));
         };
@@ -406,7 +406,7 @@ impl Leader {
     fn suspend(&mut self, active: &Active, mut run: Run, waits: Waits) -> Result<bool, EntityError> {
         let (address, now_ms) = (&active.host.address, self.now_ms());
         let mut job = counted(woken(&active.job, now_ms));
-        (run.has_condition, run.is_stuck) = (waits.has_condition, waits.is_stuck);
+        (run.has_condition, run.is_stuck, run.changed_ms) = (waits.has_condition, waits.is_stuck, 0);
 
         if let Some((attempts, why)) = waits.failure {
             job = (1..attempts.min(ATTEMPTS_MAX)).fold(job, |job, _| counted(job)).failed(now_ms, &why);

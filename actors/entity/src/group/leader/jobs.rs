@@ -264,8 +264,9 @@ impl Leader {
             self.stored_job(&address.job(&job))?.filter(|before| before.job.id() == job.id())
         {
             if workflow_of(&before.job).is_some() {
-                let control = if job.action().is_some() { Control::Retry } else { Control::Drop };
-                return self.control_run(address, job.id(), control).map(drop);
+                let advice = "this job is the run of a workflow; end it with 'entities cancel', which lets it undo its work";
+                job.action().ok_or_else(|| EntityError::Wrong(advice.to_owned()))?;
+                return self.control_run(address, job.id(), Control::Retry).map(drop);
             }
 
             // A repeating timer that fails waits no longer than for its next beat.

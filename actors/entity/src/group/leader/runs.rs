@@ -168,7 +168,10 @@ impl Leader {
         for run in self.runs(address, changes)? {
             match run.has_condition || run.is_stuck && [SET, PUT].contains(&&**method) {
                 _ if deletes => self.drop_run(address, &run, changes)?,
-                true => self.wake_run(address, run, changes)?,
+                true => {
+                    let changed_ms = if run.has_condition { self.now_ms() } else { 0 };
+                    self.wake_run(address, Run { changed_ms, ..run }, changes)?;
+                }
                 false => self.flows.note_change(run.id),
             }
         }

@@ -58,7 +58,7 @@ impl Leader {
 
         if effects.deletes {
             self.remove_timers(address, &mut changes)?;
-            effects.jobs.retain(|(job, schedule)| !job.is_timer() && !matches!(schedule, Schedule::Run(_)));
+            effects.jobs.retain(|(job, _)| !job.is_timer());
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
             // Before the jobs of the method, which may replace or cancel it.
             self.put_job(address, &self.repeated(job, beat)?, Some(beat), &mut changes)?;

@@ -50,8 +50,9 @@ fn summary(run: &RunStatus) -> String {
     let cancelled = if run.cancelled { "cancelled, " } else { "" };
     let due = run.due_ms.map(|ms| format!(", due at {}", time(ms))).unwrap_or_default();
     let why = run.error.clone().unwrap_or_else(|| run.waits_for.join(", "));
+    let separator = if why.is_empty() { "" } else { "; " };
     printable(&format!(
-        "run {name:?} of {workflow} from {}: {cancelled}{state}{due}; {why}",
+        "run {name:?} of {workflow} from {}: {cancelled}{state}{due}{separator}{why}",
         time(run.started_ms)
     ))
     .into()
@@ -138,6 +139,14 @@ pub(super) async fn cancel(
 ) -> Result<(), CliError> {
     match is_forced {
         true => order(DROP, run, "the run has ended, and has undone nothing", output).await,
-        false => order(CANCEL, run, "cancelled: its waits end, and its steps and calls go on", output).await,
+        false => {
+            order(
+                CANCEL,
+                run,
+                "cancelled: its waits end. A stuck run needs a corrected program, or --force",
+                output,
+            )
+            .await
+        }
     }
 }
