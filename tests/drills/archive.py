@@ -195,7 +195,7 @@ class Shop(Bank):
 
 
 def damage_journal(node: Node) -> None:
-    path = max((path for path in node.data.rglob("*") if "journal" in str(path) and path.is_file()), key=lambda path: path.stat().st_mtime)
+    path = max(node.data.glob("store/*.wal"), key=lambda path: path.stat().st_mtime)
     with path.open("r+b") as file:
         file.seek(len(file.read().rstrip(b"\0")) // 2)
         file.write(b"damaged")

@@ -1,6 +1,7 @@
 //! Archives, standbys, repairs and exports, with real processes.
 
-use crate::nodes::{LEDGER, launch, run, shown};
+use crate::nodes::{LEDGER, cluster_of, launch, run, shown};
+use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::node::RunningNode;
 use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
@@ -8,6 +9,14 @@ use std::process::{Child, Command, Stdio};
 
 /// A command that keeps running until it is dropped.
 struct Service(Child);
+
+impl Service {
+    fn start(node: &RunningNode, line: &str) -> Self {
+        let mut command = Command::new(LEDGER);
+        command.args(line.split(' ')).args(["--node", &node.url()]);
+        Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    }
+}
 
 impl Drop for Service {
     fn drop(&mut self) {
@@ -42,13 +51,7 @@ impl Site {
     }
 
     fn serve(&self, line: &str) -> Service {
-        let mut command = Command::new(LEDGER);
-        command
-            .args(line.split(' '))
-            .args(["--node", &self.node.url()])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        Service(command.spawn().unwrap())
+        Service::start(&self.node, line)
     }
 
     fn post(&self, path: &str, body: Value) {
@@ -89,6 +92,25 @@ impl Site {
         let service = self.serve(&format!("backup {} --follow{options}", self.path("a")));
         self.next_second();
         (self.path("a"), service)
+    }
+
+    fn copy_data(&self) {
+        self.node.signal("STOP");
+        assert!(
+            Command::new("cp")
+                .args(["-a", &self.path("data"), &self.path("copy")])
+                .status()
+                .unwrap()
+                .success()
+        );
+        self.node.signal("CONT");
+    }
+
+    fn put_back(self) -> Self {
+        let [data, copy] = ["data", "copy"].map(|name| self.path(name));
+        self.node.kill();
+        std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(copy, &data)).unwrap();
+        Self { node: launch(self.directory.path()).attempt().unwrap(), directory: self.directory }
     }
 
     fn wait_as_standby(&self) {
@@ -133,8 +155,9 @@ fn old_files_are_removed() {
     let source = Site::new(8);
     let (path, service) = source.archive(" --keep 4s");
     source.deposit("ann", 1);
+    source.next_second();
     let is_gone = |name| !std::fs::exists(format!("{path}/{name}")).unwrap();
-    wait_until("they are gone", || is_gone("backup-2") && is_gone("archive/000000/000000001.lz4"));
+    wait_until("they are gone", || is_gone("backup-1") && is_gone("archive/000000/000000001.lz4"));
 
     drop(service);
     assert!(source.run(&format!("export --from {path}")).contains(r#"{"cents":1}"#));
@@ -158,6 +181,87 @@ fn a_move_loses_nothing() {
 
     old.run("entities open");
     assert_eq!(old.balance("ann"), "3");
+}
+
+#[test]
+fn an_old_closing_does_not_count() {
+    let [old, new] = [8, 8].map(Site::new);
+    let (path, service) = old.archive("");
+    old.run("entities close");
+    old.next_second();
+    drop(service);
+
+    old.run("entities open");
+    assert!(new.run(&format!("restore {path} --finish")).contains("calls are lost"));
+}
+
+#[test]
+fn copies_of_directories_are_noticed() {
+    let [mut source, mut standby] = [8, 8].map(Site::new);
+    let (path, service) = source.archive("");
+    let follower = standby.serve(&format!("restore {path} --follow"));
+    standby.wait_as_standby();
+    for site in [&source, &standby] {
+        site.copy_data();
+    }
+
+    source.deposit("ann", 1);
+    wait_until("it arrives", || shown(&standby.node, "accounts", "ann")["state"]["cents"] == 1);
+    drop((service, follower));
+    (source, standby) = (source.put_back(), standby.put_back());
+
+    let _again = source.archive("");
+    assert_eq!(source.verified()["archive"].as_array().unwrap().len(), 2);
+    standby.run(&format!("restore {path} --finish --as-is"));
+    assert_eq!([source.balance("ann"), standby.balance("ann")], ["0", "1"]);
+}
+
+fn rebuild(cluster: &mut Cluster, numbers: &[usize], state: &str) {
+    numbers.iter().for_each(|number| cluster.kill(*number));
+    for &number in numbers {
+        std::fs::remove_dir_all(cluster.launches[number].data().join("store")).unwrap();
+        cluster.launches[number] = cluster.launches[number].clone().rebuilding();
+        cluster.spawn_again(number);
+    }
+    wait_until(state, || {
+        cluster.ask(0, "GET", "/admin/entities", "").json()["groups"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|group| group["state"] == state)
+    });
+}
+
+#[test]
+fn only_a_recovered_source_has_a_gap() {
+    let (mut source, files) = (cluster_of(LEDGER, &[]), Site::new(8));
+    let _service = Service::start(source.node(0), &format!("backup {} --follow", files.path("a")));
+    let spans = || {
+        files.next_second();
+        files.verified()["archive"].as_array().unwrap().len()
+    };
+    assert_eq!(spans(), 1);
+
+    rebuild(&mut source, &[1], "ok");
+    assert_eq!(spans(), 1);
+    rebuild(&mut source, &[1, 2], "lost");
+    run(source.node(0), "entities recover --yes").unwrap();
+    assert_eq!(spans(), 2);
+}
+
+#[test]
+fn a_recovered_standby_is_refused() {
+    let (source, mut standby) = (Site::new(8), cluster_of(LEDGER, &[]));
+    let (path, _service) = source.archive("");
+    let _follower = Service::start(standby.node(0), &format!("restore {path} --follow"));
+    for cents in [1, 2] {
+        source.deposit("ann", 1);
+        wait_until("it arrives", || shown(standby.node(0), "accounts", "ann")["state"]["cents"] == cents);
+        rebuild(&mut standby, &[1, 2][..cents], ["ok", "lost"][cents - 1]);
+    }
+
+    run(standby.node(0), "entities recover --yes").unwrap();
+    assert!(run(standby.node(0), &format!("restore {path} --finish")).unwrap_err().contains("was recovered"));
 }
 
 #[test]
@@ -199,6 +303,7 @@ fn a_rollback_repairs_its_keys() {
     site.post("/lists/new/fill", json!({ "count": 1 }));
     site.run("entities delete accounts bob --yes");
 
+    site.refuses(&format!("restore {path} --rollback {only} --yes"), "with --at");
     let rollback = format!("restore {path} --at {at} --rollback {only}");
     assert!(site.run(&format!("{rollback} --dry-run")).contains("0 added, 6 changed, 1 removed"));
     assert_eq!(site.balance("ann"), "2");
@@ -207,7 +312,10 @@ fn a_rollback_repairs_its_keys() {
     assert!(site.node.ask("GET", "/notes/by_start", "").body.contains("round 1"));
     assert_eq!(shown(&site.node, "probes", "p")["newest_event"], 3);
 
-    assert!(site.run(&format!("restore {path} --at {at} --undelete")).contains("1 added, 0 changed"));
+    assert!(
+        site.run(&format!("restore {path} --at {at} --undelete --only entity:accounts"))
+            .contains("1 added, 0 changed")
+    );
     assert_eq!(["ann", "anna", "bob"].map(|key| site.balance(key)), ["1", "2", "1"]);
 
     // The repair is in the archive, too.

@@ -3,7 +3,6 @@
 use crate::probe::{Also, Probe};
 use crate::scripts::{Cluster, heal, kill, pause};
 use crate::seeds::{chosen, host};
-use futures_util::future::join_all;
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
 use ringwork::simulation::{Client, run_script, simulate_with};
@@ -58,13 +57,13 @@ fn cuts_hold_under_faults() {
 /// The clock of one node is ahead, so its replies are the first to have a new cut.
 async fn transfers_with_a_fast_clock(cluster: Cluster) {
     pause(4000).await;
-    for round in 1..30 {
+    for round in 1..60 {
         let work = cluster.at(1, async |client| {
-            join_all((0..3).map(|_| transfer(&client))).await;
+            transfer(&client).await;
             pause(100).await;
             follow(&client).await.unwrap();
         });
-        cluster.world().machine(2).clock.set_skew_ms(round * 1000);
+        cluster.world().machine(1 + round as u8 % 3).clock.set_skew_ms(round * 1000);
         work.await;
     }
 }

@@ -17,7 +17,7 @@ pub(crate) fn launch(directory: &Path) -> Launch {
     Launch::new(&directory.join("data")).by(LEDGER.as_ref()).set(&SETTINGS)
 }
 
-fn cluster_of(program: &str, settings: &[&str]) -> Cluster {
+pub(crate) fn cluster_of(program: &str, settings: &[&str]) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let launches =
         launches(directory.path(), 3, &SETTINGS).into_iter().map(|it| it.by(program.as_ref()).set(settings));

@@ -96,7 +96,9 @@ impl Trip {
 
     #[workflow]
     async fn faulty(flow: &Flow<Self>, fault: String) {
-        flow.call("first", flow.own().book(1, 0)).await;
+        if fault != "only hang" {
+            flow.call("first", flow.own().book(1, 0)).await;
+        }
         if fault == "late" {
             let is_approved = flow.until("approval", 60 * SECOND, |trip| !trip.approved.is_empty()).await;
             return flow.call("second", flow.own().book(2, (is_approved == Ok(true)).into())).await;
@@ -104,7 +106,7 @@ impl Trip {
 
         let work = async |id| match &*fault {
             "fail" => outside(0, "work", id, 0).await.and(Err(format!("<b>no</b> for {id}"))),
-            "hang" => std::future::pending().await,
+            "hang" | "only hang" => std::future::pending().await,
             "abort" => {
                 tokio::time::sleep(SECOND).await;
                 std::process::abort()

@@ -261,7 +261,7 @@ fn a_new_leader_tries_once_more() {
 fn a_late_signal_does_not_count() {
     passes(async |client| {
         // The others take all places of the key for ten minutes.
-        for (name, fault) in std::iter::once("late").chain(["hang"; 35]).enumerate() {
+        for (name, fault) in std::iter::once("late").chain(["only hang"; 35]).enumerate() {
             client.at("a").start_faulty(name.to_string(), fault.into()).await.unwrap();
         }
         pause(90_000).await;

@@ -151,7 +151,7 @@ pub(crate) struct RestoreArguments {
     /// Let a standby catch up and serve. With --follow, it waits for 'entities close' at the source.
     #[arg(long, conflicts_with_all = NOT_FOR_STANDBYS)]
     finish: bool,
-    /// Serve what the standby has, without catching up.
+    /// Serve although a gap or a damaged file keeps the standby from catching up.
     #[arg(long, requires = "finish", conflicts_with_all = ["follow", "at"], conflicts_with_all = NOT_FOR_STANDBYS)]
     as_is: bool,
     /// Restore only module:NAME, or a part that a module offers. May be repeated.

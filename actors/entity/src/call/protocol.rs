@@ -2,6 +2,7 @@
 
 use crate::error::EntityError;
 use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
+pub(crate) use crate::store::archive::SKIPPED_TERMS;
 use crate::store::archive::{LogPlace, Reader, Standby};
 use crate::store::disk::{GroupId, Page};
 use crate::store::indexes::IndexId;
@@ -21,8 +22,6 @@ pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
 /// The method of a subscription to events. Its argument is the id after which they follow.
 pub(crate) const EVENTS: &str = "\0events";
 
-/// A recovered group skips the terms that its lost replicas may have used.
-pub(crate) const SKIPPED_TERMS: u64 = 1_000_000;
 /// What [`Fault::ReceiptExpired`] means for a message.
 pub(crate) const TOO_OLD: &str = "it is too old to tell whether it has been delivered";
 
@@ -217,9 +216,9 @@ pub(crate) enum Task {
 pub(crate) enum ArchiveTask {
     /// As [`Read::Members`]. The log is kept from there on.
     Begin(String),
-    /// [`Peeked`]. With the cut below which the archive is complete.
-    Peek(Reader, u64),
-    /// As [`Read::Members`]. No entry after that position is below the sender's cut.
+    /// [`Peeked`]
+    Peek(Reader),
+    /// As [`Read::Members`]. No entry after that position is below the reader's cut.
     Cut(Reader),
     /// `()`
     Stop,

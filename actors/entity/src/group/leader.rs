@@ -125,6 +125,7 @@ pub(crate) struct Leader {
     restore: Option<backup::Restore>,
     standby: Option<Standby>,
     reader: Option<Reader>,
+    peeked_at: Option<Moment>,
     /// When an operator has closed the group.
     closed_ms: Option<u64>,
     /// See [`Replica::needed_full_followers`].
@@ -151,6 +152,7 @@ impl Leader {
             standby: pending.stored.read(rows::STANDBY)?,
             reader: pending.stored.read(rows::ARCHIVE)?,
             closed_ms: pending.stored.read(rows::CLOSED)?,
+            peeked_at: None,
             may_have_runs: !pending.stored.keys(&KeyRange::prefix(&[rows::RUNS]), 1)?.is_empty(),
             pending,
             locks: Default::default(),
@@ -253,6 +255,7 @@ impl Leader {
                     batch: None,
                 });
             }
+            Task::Changes { .. } if self.closed_ms.is_some() => Err(self.refusal_while_closed()),
             Task::Changes { after, only } => return self.feed.ask(after, only, self.now(), reply),
             Task::Presence(report) => {
                 self.step_at = Moment::default();

@@ -226,6 +226,11 @@ impl Replica {
                 needed_after.max(base).min(self.kept_after).max(leading.unreadable).max(excess_through);
         }
 
+        // A full disk keeps nothing for an archive, whatever the leader says.
+        if self.leading.is_none() && input.fitness == super::Fitness::Full {
+            self.trim = self.applied;
+        }
+
         let uncached = needed_after.max(self.applied.saturating_sub(CACHED_ENTRIES_MAX));
         while let Some(oldest) = self.payloads.cached.first_entry().filter(|oldest| *oldest.key() <= uncached)
         {

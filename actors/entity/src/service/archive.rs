@@ -150,7 +150,8 @@ async fn step(
 
 async fn stop(state: Data<AppState>, request: HttpRequest, payload: Payload) -> Result<Json<Value>, Problem> {
     changes::nothing(&state, &request, payload).await?;
-    at_all(&caller(&state)?, ArchiveTask::Stop.into_task()).await.map_err(partly)?;
+    let refused = |error| Problem::unknown(format!("an archive still follows this cluster, or {error}"));
+    at_all(&caller(&state)?, ArchiveTask::Stop.into_task()).await.map_err(refused)?;
     Ok(Json(json!({})))
 }
 
@@ -174,10 +175,7 @@ async fn note(
     let caller = caller(&state)?;
     let noted = match standby {
         None => standby::claim(&caller, archive).await,
-        Some(standby) => caller
-            .run(0, ArchiveTask::Note(archive, standby.clone()).into_task(), WITHIN)
-            .await
-            .map(|_| standby),
+        Some(standby) => standby::note(&caller, archive, standby).await,
     };
     noted.map(Json).map_err(of_standby)
 }

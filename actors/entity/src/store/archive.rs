@@ -18,7 +18,15 @@ pub(crate) struct LogPlace {
     pub(crate) cut: u64,
 }
 
+/// A recovered group skips the terms that its lost replicas may have used.
+pub(crate) const SKIPPED_TERMS: u64 = 1_000_000;
+
 impl LogPlace {
+    /// False if the group was recovered since, or put back: it may then lack entries or rows.
+    pub(crate) fn leads_to(self, term: u64) -> bool {
+        term.checked_sub(self.term).is_some_and(|terms| terms < SKIPPED_TERMS / 2)
+    }
+
     pub(crate) fn position(self) -> Position {
         Position { term: self.term, index: self.index }
     }
@@ -30,6 +38,8 @@ pub(crate) struct Reader {
     pub(crate) archive: String,
     /// Later entries are kept for it.
     pub(crate) place: LogPlace,
+    /// The last cut that it has made. A group that lacks it was put back from a copy.
+    pub(crate) cut: u64,
     /// It has the calls of all groups until this time.
     pub(crate) until_ms: u64,
 }

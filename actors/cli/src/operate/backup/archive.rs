@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt::Display;
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -160,12 +161,14 @@ impl Archive {
     /// `None` if the directory has none.
     pub(super) fn open(directory: &Path) -> Result<Option<Self>, CliError> {
         let folder = Self::folder(directory);
+        let is_of_segments =
+            |name: &str| name.len() == 6 && name.starts_with('0') && name.parse::<u32>().is_ok();
         let has_begun = match fs::read_dir(&folder) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => false,
             entries => entries
                 .map_err(unusable(&folder))?
                 .flatten()
-                .any(|it| it.file_name() != "lock" && it.file_name() != "head.new"),
+                .any(|it| it.file_name() == HEAD || it.file_name().to_str().is_some_and(is_of_segments)),
         };
         let mut archive = Self::new(directory, Head::default());
         has_begun.then(|| archive.refresh().map(|()| archive)).transpose()
@@ -311,24 +314,23 @@ impl Archive {
     /// Removes the files that the head no longer names. No backup may be under way.
     pub(super) fn remove_unused(&self, directory: &Directory) -> Result<(), CliError> {
         let bases = Vec::from_iter(self.head.spans().flat_map(|span| &span.bases));
-        let Some(oldest) = bases.first() else { return Ok(()) };
+        let oldest = bases.first().map_or(self.head.span.next_segment, |base| base.segment);
         let unused =
             directory.numbers()?.into_iter().filter(|number| bases.iter().all(|base| base.backup != *number));
 
-        let [folder, _] = self.paths(oldest.segment);
+        let [folder, _] = self.paths(oldest);
         let below = |folder: &Path, end: u64| {
             let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
             paths.filter(move |path| {
                 path.file_stem().and_then(|name| name.to_str()?.parse().ok()).is_some_and(|it: u64| it < end)
             })
         };
-        for path in unused
-            .map(|number| directory.of(number))
-            .chain(below(&self.path, oldest.segment / SEGMENTS_IN_A_FOLDER))
+        for path in
+            unused.map(|number| directory.of(number)).chain(below(&self.path, oldest / SEGMENTS_IN_A_FOLDER))
         {
             fs::remove_dir_all(&path).map_err(unusable(&path))?;
         }
-        below(&folder, oldest.segment).try_for_each(|path| fs::remove_file(&path).map_err(unusable(&path)))
+        below(&folder, oldest).try_for_each(|path| fs::remove_file(&path).map_err(unusable(&path)))
     }
 }
 

@@ -93,7 +93,6 @@ pub(super) async fn follow(arguments: &BackupArguments, output: &mut dyn Write) 
             )));
         }
     };
-    archive.save()?;
 
     let mut following = Following {
         arguments,
@@ -104,6 +103,8 @@ pub(super) async fn follow(arguments: &BackupArguments, output: &mut dyn Write) 
         taking: None,
         paused_until_ms: 0,
     };
+    following.remove_old()?;
+    following.archive.save()?;
     loop {
         let next = tokio::time::sleep(STEP_EVERY);
         following.round(output).await?;
@@ -116,8 +117,9 @@ impl Following<'_> {
         // A base counts from the first cut that was asked for after its end.
         let taken = self.taking.take_if(|taking| taking.task.is_finished());
         while !self.step().await? {}
-        if let Some(taken) = taken.filter(|taken| taken.span == self.archive.head.span.number) {
+        if let Some(taken) = taken {
             self.add_base(taken, output).await?;
+            self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)?;
         }
 
         if self.taking.is_none() {
@@ -198,6 +200,7 @@ impl Following<'_> {
 
     async fn add_base(&mut self, taken: Taking, output: &mut dyn Write) -> Result<(), CliError> {
         let manifest = match taken.task.await.map_err(|error| CliError::Failed(error.to_string()))? {
+            Ok(_) if taken.span != self.archive.head.span.number => return Ok(()),
             Ok(manifest) => manifest,
             Err(error) => {
                 warn(&format!("a full backup has failed, and is tried again: {error}"));
@@ -215,7 +218,6 @@ impl Following<'_> {
             from_ms: reach.ended_ms,
         });
         self.archive.save()?;
-        self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)?;
         announce(self.nodes.current(), &manifest, self.arguments.node.json, output).await
     }
 
@@ -232,7 +234,10 @@ impl Following<'_> {
         if bases(head) == before {
             return Ok(());
         }
-        self.archive.save()?;
-        self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)
+
+        // On a full disk, the head can only be written afterwards.
+        let saved = self.archive.save();
+        self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)?;
+        saved.or_else(|_| self.archive.save())
     }
 }

@@ -67,8 +67,18 @@ pub(super) async fn recover(
     let recoveries = modules.recoveries(&loaded.settings);
 
     let chosen = Chosen::of(&arguments.directory, arguments.number, arguments.at)?;
-    let (part, only) =
+    let (mut part, only) =
         extract::Part::split(&arguments.only, &Vec::from_iter(chosen.manifest.modules.keys().cloned()))?;
+    if chosen.later.is_some() && arguments.at.is_none() {
+        return Err(CliError::Usage(
+            "the archive also has the accident; choose a time before it with --at, or a backup with --number"
+                .into(),
+        ));
+    }
+    if let Some(all) = part.take_if(|_| arguments.only.is_empty()) {
+        warn(&format!("{} are left out; choose them with --only {}:NAME", all.module.name, all.rules.kind));
+    }
+
     let extracted = part.map(|part| part.of_backup(&chosen).map(|rows| (part, rows))).transpose()?;
     let Chosen { directory, manifest, later } = chosen;
 

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
 const POLL: Duration = Duration::from_millis(100);
+/// An archive learns within so many that its source is closed.
+const CLOSING_POLLS: usize = 25;
 /// An interrupted command repeats about so many.
 const SEGMENTS_AT_A_TIME: usize = 300;
 
@@ -221,7 +223,7 @@ impl<'a> Standby<'a> {
         }
         if self.applied.cut < self.applied.goal {
             return Err(CliError::Failed(
-                "the cluster has only a part of its last changes; finish it without --as-is".to_owned(),
+                "the cluster has only a part of its last changes; restore into an empty one".to_owned(),
             ));
         }
 
@@ -232,24 +234,32 @@ impl<'a> Standby<'a> {
         Ok(self.applied.at_ms)
     }
 
-    /// Returns at the last state of a closed source, if `finishes`.
-    async fn follow(&mut self, finishes: bool) -> Result<Option<Point>, CliError> {
-        while !self.is_sealed {
-            let own =
-                self.archive.head.spans().find(|span| span.number == self.applied.span).and_then(Span::last);
-            let point = own.ok_or_else(|| self.cannot_go_on("the archive has a gap"))?;
-            self.reach(&point).await?;
+    /// Goes as far as the archive does without a gap.
+    async fn reach_end(&mut self) -> Result<Point, CliError> {
+        let own =
+            self.archive.head.spans().find(|span| span.number == self.applied.span).and_then(Span::last);
+        let point = own.ok_or_else(|| self.cannot_go_on("the archive has a gap"))?;
+        self.reach(&point).await?;
+        if point.span == self.archive.head.span.number {
+            Ok(point)
+        } else {
+            Err(self.cannot_go_on("the archive has a gap"))
+        }
+    }
 
-            if point.span != self.archive.head.span.number {
-                return Err(self.cannot_go_on("the archive has a gap"));
-            }
-            if finishes && point.is_final {
-                return Ok(Some(point));
+    /// Follows for so many polls. If it `finishes`, it returns true as soon as it has all of a closed source.
+    async fn follow(&mut self, polls: usize, finishes: bool) -> Result<bool, CliError> {
+        // An archive that has ended does not know whether its source was opened again.
+        let known_ms = self.archive.head.span.reach.until_ms;
+        for _ in 0..if self.is_sealed { 0 } else { polls } {
+            self.archive.refresh()?;
+            let point = self.reach_end().await?;
+            if finishes && point.is_final && point.at_ms != known_ms {
+                return Ok(true);
             }
             tokio::time::sleep(POLL).await;
-            self.archive.refresh()?;
         }
-        Ok(None)
+        Ok(false)
     }
 }
 
@@ -278,20 +288,24 @@ pub(super) async fn run(
     let (directory, (archive, point)) = (Directory::open(&arguments.directory)?, newest(arguments).await?);
     let mut standby = Standby::claim(nodes, &directory, archive, &point).await?;
 
-    // The command before this one may have come further meanwhile.
-    let (archive, point) = newest(arguments).await?;
-    standby.archive = archive;
-    let point = match arguments.follow {
-        true => standby.follow(arguments.finish).await?,
-        false => (!arguments.as_is).then_some(point),
+    let polls = match arguments.at {
+        Some(_) => 0,
+        None if arguments.follow => usize::MAX,
+        None => CLOSING_POLLS,
+    };
+    let is_whole = match standby.follow(polls, arguments.finish).await {
+        Err(error) if arguments.as_is => {
+            warn(&error.to_string());
+            false
+        }
+        followed => followed?,
     };
 
-    let at = time(standby.finish(point.as_ref()).await?);
-    let is_whole = point.is_some_and(|point| point.is_final && point.cut == standby.applied.cut);
+    let at = time(standby.finish(arguments.at.map(|_| &point)).await?);
     let loss = if is_whole {
         "the source is closed, and no call is lost"
     } else {
-        "later calls are lost; keep the source from serving"
+        "any later calls are lost; keep the source from serving"
     };
     drop(standby);
     match arguments.node.json {

@@ -2,17 +2,20 @@
 
 use super::Leader;
 use super::pending::{Cuts, Deferred};
-use crate::call::protocol::{ArchiveTask, Fault, Lags, Peeked, Read, ReplyTo, SKIPPED_TERMS, encoded};
+use crate::call::protocol::{ArchiveTask, Fault, Lags, Peeked, Read, ReplyTo, encoded};
 use crate::error::EntityError;
 use crate::store::archive::Reader;
 use crate::store::rows::{ARCHIVE, CLOSED, CUT};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, stored};
+use std::time::Duration;
 
 /// An idle group gets a cut after this time, so that its next leader knows the lag.
 const IDLE_CUT_MS: u64 = 30_000;
 /// A standby takes over within this time. Calls wait until then, so that it takes their next attempt.
 const CALLS_WAIT_MS: u64 = 3000;
+/// An archive that has asked within this time still runs, and is not stopped.
+const FOLLOWS_FOR: Duration = Duration::from_secs(3);
 
 impl Leader {
     pub(super) fn open_cuts(&mut self) -> Result<(), EntityError> {
@@ -88,11 +91,17 @@ impl Leader {
     fn answer_archive(&mut self, task: ArchiveTask) -> Result<Blob, Fault> {
         match task {
             ArchiveTask::Begin(archive) => self.begin_archive(archive)?,
-            ArchiveTask::Peek(reader, complete_cut) => return encoded(&self.peek(reader, complete_cut)?),
+            ArchiveTask::Peek(reader) => return encoded(&self.peek(reader)?),
             // This write also raises the cut.
-            ArchiveTask::Cut(reader) if self.follows(&reader) => self.put_own_row(ARCHIVE, Some(reader))?,
+            ArchiveTask::Cut(reader) if self.follows(&reader) => {
+                let known = self.pending.read::<Reader>(ARCHIVE)?.filter(|known| known.cut > reader.cut);
+                self.put_own_row(ARCHIVE, known.or(Some(reader)))?;
+            }
             ArchiveTask::Cut(_) => {
                 return Err(EntityError::Refused("the archive has a gap".to_owned()).into());
+            }
+            ArchiveTask::Stop if self.peeked_at.is_some_and(|at| self.now() < at + FOLLOWS_FOR) => {
+                return Err(Fault::Busy);
             }
             ArchiveTask::Stop => {
                 (self.reader, self.pending.cuts) = (None, None);
@@ -124,29 +133,27 @@ impl Leader {
         }
 
         let until_ms = self.reader.as_ref().map_or(self.now_ms(), |reader| reader.until_ms);
-        self.reader = Some(Reader { archive, place: Default::default(), until_ms });
+        self.reader = Some(Reader { archive, place: Default::default(), cut: 0, until_ms });
         self.open_cuts()?;
         self.put_own_row(ARCHIVE, self.reader.clone())
     }
 
-    /// `entities recover` skips terms, and may have begun with rows of which some are missing.
     fn follows(&self, reader: &Reader) -> bool {
         let is_known = self.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
-        is_known && self.term.checked_sub(reader.place.term).is_some_and(|terms| terms < SKIPPED_TERMS / 2)
+        is_known && reader.place.leads_to(self.term)
     }
 
-    fn peek(&mut self, reader: Reader, complete_cut: u64) -> Result<Peeked, EntityError> {
-        if !self.follows(&reader) {
+    fn peek(&mut self, reader: Reader) -> Result<Peeked, EntityError> {
+        let Some(stored) =
+            self.pending.read::<Reader>(ARCHIVE)?.filter(|it| it.cut >= reader.cut && self.follows(&reader))
+        else {
             return Ok(Peeked::Gap);
-        }
+        };
 
-        let is_stale = self
-            .pending
-            .read::<Reader>(ARCHIVE)?
-            .is_none_or(|it| it.until_ms.abs_diff(reader.until_ms) > IDLE_CUT_MS);
+        let is_stale = stored.until_ms.abs_diff(reader.until_ms) > IDLE_CUT_MS;
         let has_changed =
-            is_stale || self.pending.cuts.as_ref().is_none_or(|cuts| cuts.changed >= complete_cut);
-        self.reader = Some(reader);
+            is_stale || self.pending.cuts.as_ref().is_none_or(|cuts| cuts.changed >= reader.cut);
+        (self.reader, self.peeked_at) = (Some(reader), Some(self.now()));
         Ok(Peeked::Follows { has_changed, is_closed: self.closed_ms.is_some() })
     }
 }

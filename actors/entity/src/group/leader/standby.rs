@@ -3,7 +3,7 @@
 use super::{EntryRows, Leader};
 use crate::call::protocol::RestoreStep;
 use crate::error::EntityError;
-use crate::store::archive::Standby;
+use crate::store::archive::{SKIPPED_TERMS, Standby};
 use crate::store::rows::STANDBY;
 
 impl Leader {
@@ -14,6 +14,10 @@ impl Leader {
 
     /// [`EntityError::Conflict`] means that another command has taken over.
     fn standby_in(&self, archive: &str, turn: (u64, u64)) -> Result<Standby, EntityError> {
+        if self.term >= SKIPPED_TERMS {
+            return Err(EntityError::Wrong("a group of this standby was recovered, and may lack rows; begin anew with empty data directories".to_owned()));
+        }
+
         let standby = self.standby.clone().unwrap_or_default();
         let may_write = self.progress_of(archive) == Some(false) && standby.turn <= turn;
         may_write.then_some(Standby { turn, ..standby }).ok_or(EntityError::Conflict)

@@ -123,10 +123,14 @@ impl ArchiveCursor {
 
     /// Sets the goal, unless nothing has changed.
     async fn cut(&mut self, caller: &Arc<Caller>, archive: &str, until_ms: u64) -> Result<(), EntityError> {
-        let reader =
-            |group: usize| Reader { archive: archive.to_owned(), place: self.places[group], until_ms };
+        let reader = |group: usize, cut| Reader {
+            archive: archive.to_owned(),
+            place: self.places[group],
+            cut,
+            until_ms,
+        };
         let peeked: Vec<Peeked> =
-            ask_all(caller, |group| ArchiveTask::Peek(reader(group), self.complete_cut)).await?;
+            ask_all(caller, |group| ArchiveTask::Peek(reader(group, self.complete_cut))).await?;
         if peeked.contains(&Peeked::Gap) {
             return Err(EntityError::Conflict);
         }
@@ -138,7 +142,7 @@ impl ArchiveCursor {
         // The replies have brought the cuts of all leaders, so each call that has ended is below this one.
         let cut = caller.cut.raise(caller.cut.get() + 1);
         let reached: Vec<(Position, Config)> =
-            ask_all(caller, |group| ArchiveTask::Cut(reader(group))).await?;
+            ask_all(caller, |group| ArchiveTask::Cut(reader(group, cut))).await?;
         let mut indexes = Vec::from_iter(reached.iter().map(|(position, _)| position.index));
         if planted(Mutant::ApplyPartialCut) {
             indexes

@@ -24,6 +24,18 @@ pub(crate) async fn claim(caller: &Arc<Caller>, archive: String) -> Result<Stand
     Ok(standby)
 }
 
+pub(crate) async fn note(
+    caller: &Arc<Caller>,
+    archive: String,
+    standby: Standby,
+) -> Result<Standby, EntityError> {
+    // A group that has had no rows for a while may have been recovered meanwhile.
+    if standby.is_sealed {
+        at_all(caller, ArchiveTask::Apply(archive.clone(), standby.turn, Vec::new()).into_task()).await?;
+    }
+    caller.run(0, ArchiveTask::Note(archive, standby.clone()).into_task(), WITHIN).await.map(|_| standby)
+}
+
 /// A row without an item is removed.
 pub(crate) async fn apply(
     caller: &Arc<Caller>,

@@ -55,7 +55,7 @@ impl GroupWorker {
             .groups
             .get(&group)
             .and_then(|it| it.replica.as_ref())
-            .filter(|it| it.contains(after.position()));
+            .filter(|it| it.contains(after.position()) && after.leads_to(it.term()));
         let Some((replica, (_, logs))) = replica.zip(self.local.creation.get()) else {
             return reply.send(encoded(&None::<LogPage>));
         };

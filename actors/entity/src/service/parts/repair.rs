@@ -10,7 +10,7 @@ use crate::store::rows::Address;
 use actix_rt::task::JoinHandle;
 use bytes::Bytes;
 use ringwork_cli::operate::backup::extract::{Repair, count};
-use ringwork_cli::operate::backup::post;
+use ringwork_cli::operate::backup::{post, warn};
 use ringwork_core::module::recovery::{Finding, Found};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
@@ -95,16 +95,23 @@ async fn prepare(
 
 type Sent = (Finding, String, JoinHandle<Result<bool, CliError>>);
 
-async fn note((finding, name, task): Sent, found: &mut Found) -> Result<(), CliError> {
-    let is_replaced =
-        task.await.map_err(failed)?.map_err(|error| failed(format!("{}: {error}", printable(&name))))?;
-    count(found, if is_replaced { finding } else { Finding::Kept }, name);
-    Ok(())
+/// Returns 1 if the program refuses this key. The others are repaired all the same.
+async fn note((finding, name, task): Sent, found: &mut Found) -> Result<u64, CliError> {
+    match task.await.map_err(failed)? {
+        Err(error @ CliError::Refused { status: 400 | 500, .. }) => {
+            warn(&format!("{} is left as it is: {error}", printable(&name)));
+            return Ok(1);
+        }
+        Err(error) => return Err(failed(format!("{}: {error}", printable(&name)))),
+        Ok(is_replaced) => count(found, if is_replaced { finding } else { Finding::Kept }, name),
+    }
+    Ok(0)
 }
 
 pub(super) async fn repair(repair: Repair<'_>, found: &mut Found) -> Result<(), CliError> {
     let (mut saved, mut present) = (Keys::of(repair.saved), Keys::of(repair.present));
     let (mut old, mut new, mut sent) = (saved.next_state()?, present.next_state()?, VecDeque::new());
+    let mut refused = 0;
 
     while let Some(address) = [&old, &new].into_iter().flatten().map(|(address, _)| address).min().cloned() {
         let [was, is] =
@@ -133,12 +140,12 @@ pub(super) async fn repair(repair: Repair<'_>, found: &mut Found) -> Result<(), 
         if sent.len() >= KEYS_AT_A_TIME
             && let Some(oldest) = sent.pop_front()
         {
-            note(oldest, found).await?;
+            refused += note(oldest, found).await?;
         }
     }
 
     for rest in sent {
-        note(rest, found).await?;
+        refused += note(rest, found).await?;
     }
-    Ok(())
+    if refused == 0 { Ok(()) } else { Err(failed(format!("all keys are repaired but {refused}"))) }
 }
