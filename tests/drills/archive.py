@@ -261,6 +261,10 @@ def site(testbed: Testbed, options: argparse.Namespace) -> None:
         west[0].kill()
         time.sleep(2)
         west[0].start()
+        with east[0].paused():
+            paused_at = time.time()
+            archive.next_second()
+            print(f"the archive goes on {time.time() - paused_at:.1f} s after its node has frozen")
         time.sleep(5 + random.random())
         kill_all(east)
         killed_at, bank.nodes = time.time(), []

@@ -151,6 +151,30 @@ fn any_second_is_restored() {
 }
 
 #[test]
+fn damage_costs_only_what_follows() {
+    let [source, standby] = [8, 8].map(Site::new);
+    let (path, service) = source.archive("");
+    std::fs::remove_dir_all(format!("{path}/backup-1")).unwrap();
+    source.next_second();
+    source.deposit("ann", 1);
+    source.next_second();
+
+    let head: Value =
+        serde_json::from_slice(&std::fs::read(format!("{path}/archive/head.json")).unwrap()).unwrap();
+    let next = head["archive"]["span"]["next_segment"].as_u64().unwrap();
+    source.deposit("ann", 2);
+    source.next_second();
+    drop(service);
+    for file in [format!("000000/{next:09}.lz4"), "head.json".to_owned()] {
+        std::fs::write(format!("{path}/archive/{file}"), "").unwrap();
+    }
+
+    standby.refuses(&format!("restore {path} --finish"), "--as-is");
+    standby.run(&format!("restore {path} --finish --as-is"));
+    assert_eq!(standby.balance("ann"), "1");
+}
+
+#[test]
 fn old_files_are_removed() {
     let source = Site::new(8);
     let (path, service) = source.archive(" --keep 4s");
@@ -171,6 +195,7 @@ fn a_move_loses_nothing() {
     new.wait_as_standby();
     assert!(new.balance("ann").contains("is a standby"));
 
+    new.refuses("entities close", "is a standby");
     let _later = new.serve(&format!("restore {path} --follow --finish"));
     wait_until("the earlier one ends", || earlier.0.try_wait().unwrap().is_some());
     old.deposit("ann", 5);
@@ -178,6 +203,7 @@ fn a_move_loses_nothing() {
     old.run("entities close");
     assert!(old.balance("ann").contains("are closed"));
     wait_until("it serves", || [new.balance("ann"), new.balance("bob")] == ["3", "2"]);
+    assert!(new.run(&format!("restore {path} --finish")).contains("an earlier command"));
 
     old.run("entities open");
     assert_eq!(old.balance("ann"), "3");

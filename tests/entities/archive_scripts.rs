@@ -3,6 +3,8 @@
 use crate::probe::{Also, Probe};
 use crate::scripts::{Cluster, heal, kill, pause};
 use crate::seeds::{chosen, host};
+use crate::trip::Trip;
+use crate::trip_scripts;
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
 use ringwork::simulation::{Client, run_script, simulate_with};
@@ -10,16 +12,16 @@ use std::collections::BTreeSet;
 
 const KEYS: [&str; 6] = ["ann", "bob", "eve", "joe", "sue", "tom"];
 
-async fn transfer(client: &Client<Probe>) {
+async fn transfer(client: &Client<impl Entity>) {
     let (token, also) =
         (client.below(1 << 50), vec![Also::Transfer(client.pick(&KEYS).into(), 1 + client.below(80) as i64)]);
-    if let Ok(Ok(_)) = client.at(client.pick(&KEYS)).change(token, also).await {
+    if let Ok(Ok(_)) = client.entities::<Probe>().at(client.pick(&KEYS)).change(token, also).await {
         client.notes::<BTreeSet<u64>>().borrow_mut().insert(token);
     }
 }
 
 /// Returns the number of cuts.
-async fn follow(client: &Client<Probe>) -> Result<usize, EntityError> {
+async fn follow(client: &Client<impl Entity>) -> Result<usize, EntityError> {
     let acknowledged = client.notes::<BTreeSet<u64>>().borrow().clone();
     let cuts = client.archive().await?;
     for rows in &cuts {
@@ -41,17 +43,22 @@ async fn follow(client: &Client<Probe>) -> Result<usize, EntityError> {
 }
 
 #[test]
-fn cuts_hold_under_faults() {
-    let step = async |client: Client<Probe>| {
+fn cuts_and_runs_hold_under_faults() {
+    let step = async |client: Client<Trip>| {
+        match client.below(12) {
+            0 => drop(follow(&client).await),
+            1..4 => trip_scripts::step(&client).await,
+            _ => transfer(&client).await,
+        }
         pause(client.below(400)).await;
-        if client.below(12) == 0 { drop(follow(&client).await) } else { transfer(&client).await }
     };
-    let check = async |client: Client<Probe>| {
+    let check = async |client: Client<Trip>| {
         // A gap takes one of these, and the snapshot another.
         drop((follow(&client).await, follow(&client).await));
         assert!(follow(&client).await.unwrap() > 0);
+        trip_scripts::check(client).await;
     };
-    simulate_with(host, chosen(0..6), step, check);
+    simulate_with(|node| node.entity::<Probe>(), chosen(0..6), step, check);
 }
 
 /// The clock of one node is ahead, so its replies are the first to have a new cut.

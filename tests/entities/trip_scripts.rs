@@ -45,7 +45,7 @@ async fn check_runs(trips: &Entities<Trip>, acknowledged: impl IntoIterator<Item
     }
 }
 
-async fn step(client: Client<Trip>) {
+pub(crate) async fn step(client: &Client<Trip>) {
     let (key, started) = (client.pick(&KEYS), client.notes::<Started>());
     let token = started.borrow().len() as u64;
     if token == 0 {
@@ -64,7 +64,7 @@ async fn step(client: Client<Trip>) {
     }
 }
 
-async fn check<E: Entity>(client: Client<E>) {
+pub(crate) async fn check<E: Entity>(client: Client<E>) {
     let (trips, started) = (client.entities::<Trip>(), client.notes::<Started>().take());
     for (token, (key, _)) in &started {
         trips.at(key).approve(*token).await.unwrap();
@@ -85,12 +85,18 @@ async fn check<E: Entity>(client: Client<E>) {
 
 #[test]
 fn runs_hold_under_faults() {
-    simulate(chosen(0..6), step, check::<Trip>);
+    simulate(chosen(0..6), async |client| step(&client).await, check::<Trip>);
 }
 
 #[test]
 fn runs_hold_across_a_deploy() {
-    simulate_upgrade(|node| node, |node| node, chosen(2..6), step, check::<Corrected>);
+    simulate_upgrade(
+        |node| node,
+        |node| node,
+        chosen(2..6),
+        async |client| step(&client).await,
+        check::<Corrected>,
+    );
 }
 
 fn violations(script: impl AsyncFn(Cluster) + Copy + 'static) -> Vec<String> {

@@ -117,7 +117,10 @@ fn of_standby(error: EntityError) -> Problem {
 }
 
 fn partly(error: EntityError) -> Problem {
-    Problem::unknown(format!("not all groups have done it; run it again: {error}"))
+    match error {
+        EntityError::Wrong(_) => error.into(),
+        _ => Problem::unknown(format!("not all groups have done it; run it again: {error}")),
+    }
 }
 
 /// The answer is a row with the next cursor, and then rows whose keys are cuts.
@@ -150,8 +153,7 @@ async fn step(
 
 async fn stop(state: Data<AppState>, request: HttpRequest, payload: Payload) -> Result<Json<Value>, Problem> {
     changes::nothing(&state, &request, payload).await?;
-    let refused = |error| Problem::unknown(format!("an archive still follows this cluster, or {error}"));
-    at_all(&caller(&state)?, ArchiveTask::Stop.into_task()).await.map_err(refused)?;
+    at_all(&caller(&state)?, ArchiveTask::Stop.into_task()).await?;
     Ok(Json(json!({})))
 }
 
@@ -161,6 +163,7 @@ async fn close(
     payload: Payload,
 ) -> Result<Json<Value>, Problem> {
     let CloseOrder { closed } = changes::needed(&state, &request, payload, r#"{"closed": true}"#).await?;
+    caller(&state)?.require_archive()?;
     at_all(&caller(&state)?, ArchiveTask::Close(closed).into_task()).await.map_err(partly)?;
     Ok(Json(json!({})))
 }

@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 const FORMAT: u32 = 1;
-const HEAD: &str = "head.json";
+/// Nothing can be restored without the head, so it has a copy.
+const HEADS: [&str; 2] = ["head.json", "head-copy.json"];
 const SEGMENTS_IN_A_FOLDER: u64 = 1000;
 const CHECKSUM_BYTES: usize = 64;
 
@@ -91,7 +92,8 @@ pub(super) fn parse_time(text: &str) -> Result<u64, String> {
 
 fn damaged(path: &Path, how: impl Display) -> CliError {
     CliError::Failed(format!(
-        "{} is damaged: {how}. Choose another time with --at, or a full backup with --number",
+        "{} is damaged: {how}. Choose another time with --at, or a full backup with --number; a standby takes \
+         '--finish --as-is'",
         path.display()
     ))
 }
@@ -168,14 +170,19 @@ impl Archive {
             entries => entries
                 .map_err(unusable(&folder))?
                 .flatten()
-                .any(|it| it.file_name() == HEAD || it.file_name().to_str().is_some_and(is_of_segments)),
+                .any(|it| it.file_name() == HEADS[0] || it.file_name().to_str().is_some_and(is_of_segments)),
         };
         let mut archive = Self::new(directory, Head::default());
         has_begun.then(|| archive.refresh().map(|()| archive)).transpose()
     }
 
     pub(super) fn refresh(&mut self) -> Result<(), CliError> {
-        let path = self.path.join(HEAD);
+        self.head = self.read_head(HEADS[0]).or_else(|error| self.read_head(HEADS[1]).map_err(|_| error))?;
+        Ok(())
+    }
+
+    fn read_head(&self, name: &str) -> Result<Head, CliError> {
+        let path = self.path.join(name);
         let whole: Value =
             serde_json::from_slice(&read_whole(&path)?).map_err(|error| damaged(&path, error))?;
         if whole["sha256"] != sha256(whole["archive"].to_string().as_bytes()) {
@@ -184,16 +191,17 @@ impl Archive {
         if whole["format"] != FORMAT {
             return Err(unusable(&path)("a later release has written it; use that one"));
         }
-        self.head = Head::deserialize(&whole["archive"]).map_err(|error| damaged(&path, error))?;
-        Ok(())
+        Head::deserialize(&whole["archive"]).map_err(|error| damaged(&path, error))
     }
 
     pub(super) fn save(&self) -> Result<(), CliError> {
         let (head, new) = (json!(self.head), self.path.join("head.new"));
         let whole =
             json!({ "format": FORMAT, "sha256": sha256(head.to_string().as_bytes()), "archive": head });
-        write_whole(&new, format!("{whole}\n").as_bytes())?;
-        fs::rename(&new, self.path.join(HEAD)).map_err(unusable(&new))?;
+        for name in HEADS {
+            write_whole(&new, format!("{whole}\n").as_bytes())?;
+            fs::rename(&new, self.path.join(name)).map_err(unusable(&new))?;
+        }
         sync_folder(&self.path)
     }
 
@@ -231,7 +239,7 @@ impl Archive {
     /// Checks a segment. Returns how far the archive reached with it, and its compressed changes.
     pub(super) fn segment(&self, number: u64) -> Result<(Reach, Bytes), CliError> {
         let [_, path] = self.paths(number);
-        let mut content = Bytes::from(read_whole(&path)?);
+        let mut content = Bytes::from(read_whole(&path).map_err(|error| damaged(&self.path, error))?);
         let checksum = content.split_off(content.len().saturating_sub(CHECKSUM_BYTES));
 
         let row = (checksum == self.checksum(number, &content)).then(|| rows::take(&mut content)).flatten();
@@ -293,7 +301,8 @@ impl Archive {
 
     /// Names the first damaged or missing file after each base.
     pub(super) fn damage(&self, directory: &Directory) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found =
+            Vec::from_iter(HEADS.iter().filter_map(|name| Some(self.read_head(name).err()?.to_string())));
         for span in self.head.spans() {
             let ends = span.bases.iter().skip(1).map(|base| base.segment).chain([span.next_segment]);
             for (base, end) in span.bases.iter().zip(ends) {

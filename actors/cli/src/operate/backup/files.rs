@@ -296,6 +296,14 @@ impl Directory {
         Ok(())
     }
 
+    /// Finds missing and cut files without reading any.
+    pub(super) fn check_sizes(&self, manifest: &Manifest) -> Result<(), CliError> {
+        let mut files = manifest.modules.values().flat_map(|module| &module.parts).map(|part| &part.file);
+        let wrong = files
+            .find(|file| !fs::metadata(self.file(manifest, file)).is_ok_and(|it| it.len() == file.bytes));
+        wrong.map_or(Ok(()), |file| Err(unusable(&self.file(manifest, file))("it is missing or cut")))
+    }
+
     /// Begins the next part of a module.
     pub(super) fn part(&self, manifest: &Manifest, module: &str) -> Result<PartWriter, CliError> {
         let count = manifest.modules.get(module).map_or(0, |module| module.parts.len());

@@ -58,7 +58,7 @@ pub(super) async fn stop(arguments: &BackupArguments, output: &mut dyn Write) ->
 
     let nodes = Nodes::new(&arguments.node.node, false)?;
     let (_, route) = module_of(&nodes.insist(contents).await?)?;
-    nodes.current().post(&format!("{route}/stop"), None).await?;
+    nodes.post(&format!("{route}/stop"), JSON, Default::default()).await?;
     write_line(
         output,
         if arguments.node.json { "{}" } else { "the cluster keeps no more changes for an archive" },
@@ -142,8 +142,8 @@ impl Following<'_> {
         let mut changes = match self.nodes.post(&self.route, JSON, order.to_string().into()).await {
             Err(CliError::Refused { code: Some(code), .. }) if code == "archive-gap" => {
                 warn(&format!(
-                    "the archive has a gap after {}: the logs were too long, or a group was recovered. It goes on \
-                 with a full backup, and standbys have to begin anew",
+                    "the archive has a gap after {}: the logs were too long, or a group was recovered or put back. \
+                 It goes on with a full backup, and standbys have to begin anew",
                     time(until_ms)
                 ));
                 let next = Span {
@@ -186,8 +186,13 @@ impl Following<'_> {
     fn begin_base(&mut self) {
         let (span, due_ms) =
             (&self.archive.head.span, self.ago_ms(self.arguments.full_every.min(self.arguments.keep)));
-        if span.bases.last().is_some_and(|base| base.from_ms > due_ms)
-            || self.clock.wall_ms() < self.paused_until_ms
+        let is_there = |base: &Base| {
+            let found = Directory::open(&self.arguments.directory)
+                .and_then(|it| it.check_sizes(&base.manifest(&it)?));
+            found.inspect_err(|error| warn(&format!("the archive needs a new full backup: {error}"))).is_ok()
+        };
+        if self.clock.wall_ms() < self.paused_until_ms
+            || span.bases.last().is_some_and(|base| base.from_ms > due_ms && is_there(base))
         {
             return;
         }
@@ -210,6 +215,8 @@ impl Following<'_> {
         };
 
         let Span { bases, reach, .. } = &mut self.archive.head.span;
+        // Its number is used again if an earlier one was removed by hand.
+        bases.retain(|base| base.backup < manifest.number);
         bases.push(Base {
             backup: manifest.number,
             sha256: manifest.sha256(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// A service outlasts an outage of the cluster. After this time it leaves the next attempt to its manager.
 const SERVICE_RETRIED_FOR: Duration = Duration::from_secs(24 * 3600);
+const SILENT_AFTER: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Nodes {
@@ -27,6 +28,19 @@ pub(super) async fn post_once(
     let answer =
         client.request_with(Method::POST, path, &[("content-type", content_type)], Some(body)).await?;
     if answer.is_success() { Ok(answer.body) } else { Err(client.refusal(&answer)) }
+}
+
+/// Tells a frozen node from a long request.
+async fn until_silent(client: &NodeClient) -> CliError {
+    loop {
+        tokio::time::sleep(SILENT_AFTER / 2).await;
+        if tokio::time::timeout(SILENT_AFTER, client.request_with(Method::GET, "/ping", &[], None))
+            .await
+            .is_err()
+        {
+            return CliError::Failed(format!("{} does not answer", client.url()));
+        }
+    }
 }
 
 impl Nodes {
@@ -53,7 +67,11 @@ impl Nodes {
     ) -> Result<T, CliError> {
         let (mut patience, mut warn_at) = (Patience::new(), WARN_EVERY / 5);
         loop {
-            match ask(self.current()).await {
+            let asked = tokio::select! {
+                answer = ask(self.current()) => answer,
+                error = until_silent(self.current()), if self.clients.len() > 1 => Err(error),
+            };
+            match asked {
                 Err(error) if Patience::may_pass(&error) && patience.failed() < self.retried_for => {
                     if patience.failed() > warn_at {
                         warn(&format!("trying again: {error}"));

@@ -176,7 +176,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     let nodes = Nodes::new(client.url(), false)?;
     let standby = match later {
         Some((archive, point)) => {
-            Some((Standby::claim(&nodes, directory, archive.clone(), point).await?, point))
+            Some((Standby::claim(&nodes, directory, archive.clone(), point, false).await?, point))
         }
         None => None,
     };

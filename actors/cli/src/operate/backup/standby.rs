@@ -1,7 +1,7 @@
 //! Restores from an archive: sends a base, and then the changes up to a cut. The cluster stores how far that is, so any
 //! later command can go on, follow further, or let it serve.
 
-use super::archive::{Archive, Base, Point, Span, lacks_archive, time};
+use super::archive::{Archive, Base, Point, Reach, Span, lacks_archive, time};
 use super::files::Directory;
 use super::nodes::Nodes;
 use super::snapshots::SnapshotModule;
@@ -16,12 +16,13 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
 
-const BATCH_BYTES: usize = 2 * 1024 * 1024;
+/// nginx takes 1 MiB by default.
+const BATCH_BYTES: usize = 1_000_000;
 const POLL: Duration = Duration::from_millis(100);
 /// An archive learns within so many that its source is closed.
 const CLOSING_POLLS: usize = 25;
 /// An interrupted command repeats about so many.
-const SEGMENTS_AT_A_TIME: usize = 300;
+const SEGMENTS_AT_A_TIME: u64 = 300;
 
 /// How far a cluster is.
 #[derive(Clone, Serialize, Deserialize)]
@@ -59,6 +60,7 @@ impl<'a> Standby<'a> {
         directory: &'a Directory,
         archive: Archive,
         point: &Point,
+        may_be_finished: bool,
     ) -> Result<Self, CliError> {
         let unreadable = || {
             CliError::Failed("the state of the standby cannot be read; is it of a later release?".to_owned())
@@ -68,13 +70,20 @@ impl<'a> Standby<'a> {
             SnapshotModule::of(&archive.head.module).ok_or_else(unreadable)?.name
         );
         let id = archive.head.id.clone();
-        for step in ["follow", "begin"] {
-            nodes.post(&route, JSON, json!({ "step": step, "backup": id }).to_string().into()).await?;
-        }
+        let step = async |step| {
+            nodes.post(&route, JSON, json!({ "step": step, "backup": id }).to_string().into()).await
+        };
+        step("follow").await?;
 
-        let claimed = nodes
-            .post(&format!("{route}/standby"), JSON, json!({ "archive": id }).to_string().into())
-            .await?;
+        // A standby that is finished has entities, too.
+        let begun = match step("begin").await {
+            Err(error @ CliError::Refused { status: 409, .. }) if may_be_finished => Err(error),
+            begun => Ok(begun?),
+        };
+        let claimed =
+            nodes.post(&format!("{route}/standby"), JSON, json!({ "archive": id }).to_string().into()).await;
+        let claimed = claimed.map_err(|error| begun.err().unwrap_or(error))?;
+
         let claimed: Value = serde_json::from_slice(&claimed).map_err(|_| unreadable())?;
         let Base { segment, cut: goal, from_ms: at_ms, .. } = point.base;
         let new = Applied { span: point.span, base: Some(point.base.clone()), segment, cut: 0, goal, at_ms };
@@ -112,9 +121,12 @@ impl<'a> Standby<'a> {
     }
 
     async fn add(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
+        if self.batch.len() + key.len() + item.len() > BATCH_BYTES {
+            self.flush().await?;
+        }
         rows::put(&mut self.batch, key, item);
         self.items += 1;
-        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush().await }
+        Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), CliError> {
@@ -154,8 +166,6 @@ impl<'a> Standby<'a> {
     async fn send_changes(&mut self, end: u64, cut: u64, at_ms: u64) -> Result<(), CliError> {
         let (segments, cuts) = (self.applied.segment..end, self.applied.cut..cut);
         if !cuts.is_empty() {
-            // A damaged segment must not leave the cluster between two cuts.
-            segments.clone().try_for_each(|number| self.archive.segment(number).map(drop))?;
             self.applied.goal = self.applied.goal.max(cut);
             self.note().await?;
 
@@ -209,9 +219,15 @@ impl<'a> Standby<'a> {
             self.send_base(base).await?;
         }
 
-        for end in (self.applied.segment..point.end_segment).step_by(SEGMENTS_AT_A_TIME).skip(1) {
-            let (reach, _) = self.archive.segment(end - 1)?;
-            self.send_changes(end, reach.cut.min(point.cut), reach.until_ms).await?;
+        // A damaged segment must not leave the cluster between two cuts, so each is checked before any of it is sent.
+        let mut intact: Option<Reach> = None;
+        for number in self.applied.segment..point.end_segment {
+            let next = self.archive.segment(number).map(|(reach, _)| reach);
+            if let Some(reach) = intact.filter(|_| next.is_err() || number.is_multiple_of(SEGMENTS_AT_A_TIME))
+            {
+                self.send_changes(number, reach.cut.min(point.cut), reach.until_ms).await?;
+            }
+            intact = Some(next?);
         }
         self.send_changes(point.end_segment, point.cut, point.at_ms).await
     }
@@ -286,8 +302,9 @@ pub(super) async fn run(
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
     let (directory, (archive, point)) = (Directory::open(&arguments.directory)?, newest(arguments).await?);
-    let mut standby = Standby::claim(nodes, &directory, archive, &point).await?;
+    let mut standby = Standby::claim(nodes, &directory, archive, &point, true).await?;
 
+    let was_sealed = standby.is_sealed;
     let polls = match arguments.at {
         Some(_) => 0,
         None if arguments.follow => usize::MAX,
@@ -302,7 +319,9 @@ pub(super) async fn run(
     };
 
     let at = time(standby.finish(arguments.at.map(|_| &point)).await?);
-    let loss = if is_whole {
+    let loss = if was_sealed {
+        "an earlier command has decided that"
+    } else if is_whole {
         "the source is closed, and no call is lost"
     } else {
         "any later calls are lost; keep the source from serving"

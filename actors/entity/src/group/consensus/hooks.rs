@@ -373,7 +373,10 @@ impl Consensus {
                 "run 'backup DIR --follow', or give it up with 'backup DIR --stop'",
             ),
             late("standby", standby_seconds, "do 'backup --follow' and 'restore --follow' run?"),
-            closed.then(|| "they are closed, and refuse calls until 'entities open'".to_owned()),
+            closed.then(|| {
+                "they are closed, and refuse calls. If no standby has taken over, use 'entities open'"
+                    .to_owned()
+            }),
         ]
         .into_iter()
         .flatten()

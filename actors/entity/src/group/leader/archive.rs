@@ -101,13 +101,22 @@ impl Leader {
                 return Err(EntityError::Refused("the archive has a gap".to_owned()).into());
             }
             ArchiveTask::Stop if self.peeked_at.is_some_and(|at| self.now() < at + FOLLOWS_FOR) => {
-                return Err(Fault::Busy);
+                return Err(EntityError::Refused(
+                    "an archive still follows this cluster; end its command first".to_owned(),
+                )
+                .into());
             }
             ArchiveTask::Stop => {
                 (self.reader, self.pending.cuts) = (None, None);
                 self.put_own_row(ARCHIVE, None::<Reader>)?;
             }
 
+            ArchiveTask::Close(true) if self.is_restoring() => {
+                return Err(EntityError::Wrong(
+                    "this cluster is a standby, or is being restored; close its source".to_owned(),
+                )
+                .into());
+            }
             ArchiveTask::Close(closes) => {
                 self.closed_ms = closes.then(|| self.closed_ms.unwrap_or(self.now_ms()));
                 self.put_own_row(CLOSED, self.closed_ms)?;

@@ -25,7 +25,7 @@ impl Leader {
 
     pub(super) fn claim(&mut self, archive: &str, command: Option<u64>) -> Result<Standby, EntityError> {
         let before = self.standby.clone().unwrap_or_default();
-        if before.is_sealed {
+        if before.is_sealed && self.progress_of(archive).is_some() {
             return Ok(before);
         }
         let standby = self.standby_in(archive, (command.unwrap_or(before.turn.0 + 1), 0))?;

@@ -1,7 +1,7 @@
 //! Makes the [cuts](crate::store::archive) for an archive, and reads the logs of all groups up to them.
 
 use crate::call::caller::Caller;
-use crate::call::protocol::{ArchiveTask, Fault, LogPage, Order, Peeked, Request};
+use crate::call::protocol::{ArchiveTask, Fault, LogPage, Order, Peeked, Read, Request};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::raft::message::{Config, Position};
@@ -47,24 +47,30 @@ async fn read(
     after: LogPlace,
     through: u64,
 ) -> Result<LogPage, EntityError> {
-    let leader = caller.known_leader(group);
-    let others = caller.members().into_iter().filter(|node| Some(*node) != leader && caller.reaches(*node));
+    let ask = |node| {
+        caller.ask_node(
+            node,
+            Request::Replica { group, order: Order::Entries { after, through } },
+            PAGE_WITHIN,
+        )
+    };
+    if let Some(leader) = caller.known_leader(group)
+        && let Ok(Some(page)) = ask(leader).await
+    {
+        return Ok(page);
+    }
 
-    let mut is_lost = true;
-    for node in leader.into_iter().chain(others) {
-        match caller
-            .ask_node(node, Request::Replica { group, order: Order::Entries { after, through } }, PAGE_WITHIN)
-            .await
-        {
+    let (_, config): (Position, Config) = caller.read(group, Read::Members).await?;
+    let (leader, mut is_lost) = (caller.known_leader(group), true);
+    for (id, node) in config.all().filter(|(_, node)| caller.reaches(*node) || Some(*node) == leader) {
+        match ask(node).await {
             Ok(Some(page)) => return Ok(page),
             Ok(None) | Err(Fault::Error(EntityError::Failed(_))) => {}
-            Err(_) => is_lost = false,
+            Err(_) => is_lost &= !config.is_voter(id),
         }
     }
 
-    // This also finds a new leader for the next attempt.
-    caller.read::<(Position, Config)>(group, crate::call::protocol::Read::Members).await?;
-    match is_lost && leader == caller.known_leader(group) {
+    match is_lost && leader.is_some() {
         true => Err(EntityError::Conflict),
         false => Err(EntityError::Refused(format!("the log of group {group} cannot be read now"))),
     }
