@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
-    /// Of the service that charges, ships and refunds. Without it the shop is a demonstration, and all of that succeeds.
+    /// Of the service that charges, ships and refunds. Without it, all of that succeeds.
     partner_url: Option<String>,
     pay_within_seconds: Option<u64>,
 }

@@ -281,7 +281,9 @@ impl<'a> Cluster<'a> {
                 let plan: Value = serde_json::from_str(&body).unwrap_or_default();
                 status == 200 && plan["changes"].as_array().map_or(0, Vec::len) + 1 == count
             });
-            planned && ask(first, "POST", "/admin/cluster/commit").is_ok_and(|(status, _)| status == 200)
+            count == 1
+                || planned
+                    && ask(first, "POST", "/admin/cluster/commit").is_ok_and(|(status, _)| status == 200)
         })?;
         let took = until("the cluster is settled", Duration::from_millis(10), || {
             let views: Outcome<Vec<Value>> =

@@ -34,7 +34,7 @@ pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn, entity: &Entit
     let flow = typed
         .next()
         .filter(|first| has_form && matches!(&*first.ty, Type::Reference(to) if is_named(&to.elem, "Flow")));
-    let form = "a workflow is `async fn name(flow: &Flow<Self>, …)`; it reaches its state with `flow.read` and `flow.call`";
+    let form = "a workflow is `async fn name(flow: &Flow<Self>, …)`; `flow.read` gives its state";
     let flow = flow.ok_or_else(|| Error::new(ident.span(), form))?.pat.to_token_stream().to_string();
 
     let is_alone = ["route", "index", "presence", "convert"]

@@ -78,8 +78,8 @@ impl<E: crate::call::entity::Entity> Client<E> {
         restored(&self.snapshot().await?)
     }
 
-    /// Lets the run's archive catch up, and returns what it has at each new cut, and at the last one. After a gap, which is
-    /// a conflict, it begins anew.
+    /// Lets the run's archive catch up, and returns what it has at each new cut, and at the last one. After a gap,
+    /// which is a conflict, it begins anew.
     #[doc(hidden)]
     pub async fn archive(&self) -> Result<Vec<Restored>, EntityError> {
         let shared = self.notes::<std::rc::Rc<tokio::sync::Mutex<Archive>>>().borrow().clone();

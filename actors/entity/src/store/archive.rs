@@ -2,7 +2,7 @@
 //!
 //! Each entry of a log belongs to a *cut*: a number that only rises, and is about the time in milliseconds. An entry
 //! that raises it has the row [`super::rows::CUT`]. Nodes pass their highest cut on with each request and reply, so no
-//! entry has a lower one than its cause. The entries below any cut are therefore a state that all groups could have had.
+//! entry has a lower one than its cause. The entries below any cut are thus a state that all groups could have had.
 
 use crate::raft::message::Position;
 use ringwork_core::wire::Wire;

@@ -23,7 +23,7 @@ async fn damage(world: &World, number: u8, records: usize, draw: &mut Draw) {
     let machine = world.machine(number);
     let back = draw.below(records.clamp(1, machine.disk.journal_records().max(1)) as u64) as usize;
     let hole = if back.is_multiple_of(3) { JournalDamage::Hole } else { JournalDamage::WideHole };
-let how = if draw.one_in(2) { hole } else { JournalDamage::Cut };
+    let how = if draw.one_in(2) { hole } else { JournalDamage::Cut };
 
     world.count("journals damaged");
     world.history.borrow_mut().wipes.push(MachineEvent { node: number, at: world.now() });

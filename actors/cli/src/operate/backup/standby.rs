@@ -115,8 +115,10 @@ impl<'a> Standby<'a> {
     async fn note(&mut self) -> Result<(), CliError> {
         self.flush().await?;
         self.turn.1 += 1;
-        let (progress, until_ms) = (json!(self.applied).to_string(), self.applied.at_ms);
-        let standby = json!({ "turn": self.turn, "progress": progress, "until_ms": until_ms, "is_sealed": self.is_sealed });
+        let (Self { turn, is_sealed, .. }, progress) = (&self, json!(self.applied).to_string());
+        let standby = json!({
+            "turn": turn, "progress": progress, "until_ms": self.applied.at_ms, "is_sealed": is_sealed,
+        });
         self.post("/standby", json!({ "archive": self.id, "standby": standby })).await
     }
 

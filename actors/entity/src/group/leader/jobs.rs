@@ -264,7 +264,7 @@ impl Leader {
             self.stored_job(&address.job(&job))?.filter(|before| before.job.id() == job.id())
         {
             if workflow_of(&before.job).is_some() {
-                let advice = "this job is the run of a workflow; end it with 'entities cancel', which lets it undo its work";
+                let advice = "this job is the run of a workflow; end it with 'entities cancel'";
                 job.action().ok_or_else(|| EntityError::Wrong(advice.to_owned()))?;
                 return self.control_run(address, job.id(), Control::Retry).map(drop);
             }

@@ -15,7 +15,8 @@ impl Leader {
     /// [`EntityError::Conflict`] means that another command has taken over.
     fn standby_in(&self, archive: &str, turn: (u64, u64)) -> Result<Standby, EntityError> {
         if self.term >= SKIPPED_TERMS {
-            return Err(EntityError::Wrong("a group of this standby was recovered, and may lack rows; begin anew with empty data directories".to_owned()));
+            let why = "this standby was recovered, and may lack rows; begin anew with an empty cluster";
+            return Err(EntityError::Wrong(why.to_owned()));
         }
 
         let standby = self.standby.clone().unwrap_or_default();

@@ -85,7 +85,9 @@ pub(super) fn export(extract: &Extract, output: &mut dyn Write) -> Result<u64, C
         match fits.and_then(|()| running.now_or_never().ok_or(EntityError::Unknown)?) {
             Ok(outcome) => {
                 let state = String::from_utf8_lossy(&outcome.reply);
-                writeln!(output, r#"{{"module":"{MODULE}","entity":{entity},"key":{key},"version":{version},"state":{state}}}"#).map_err(CliError::writing)?;
+                let names = format!(r#""module":"{MODULE}","entity":{entity},"key":{key}"#);
+                writeln!(output, r#"{{{names},"version":{version},"state":{state}}}"#)
+                    .map_err(CliError::writing)?;
                 written += 1;
                 (state.len() > STATE_JSON_BYTES_MAX)
                     .then(|| warn_of("is too large for an import".to_owned()));
