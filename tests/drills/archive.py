@@ -21,7 +21,17 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from nodes import Failure, Node, Testbed, form, kill_all, once, require, settle, wait_until
+from nodes import (
+    Failure,
+    Node,
+    Testbed,
+    form,
+    kill_all,
+    once,
+    require,
+    settle,
+    wait_until,
+)
 
 OPENING, ACCOUNTS, KEYS = 1_000_000, 30, 3000
 DELAY_SECONDS = 0.08

@@ -175,6 +175,32 @@ fn damage_costs_only_what_follows() {
 }
 
 #[test]
+fn an_earlier_base_and_the_chosen_time_hold() {
+    let [source, target] = [8, 8].map(Site::new);
+    source.deposit("ann", 1);
+    let (path, service) = source.archive(" --full-every 1s");
+    source.deposit("ann", 2);
+    source.next_second();
+    let later = std::fs::read_dir(&path).unwrap().count();
+    wait_until("a later base has ended", || std::fs::exists(format!("{path}/backup-{later}")).unwrap());
+    let at = source.next_second();
+    source.deposit("ann", 4);
+    source.next_second();
+    drop(service);
+
+    // The missing segment interrupts the restore after its base.
+    (2..1000).for_each(|number| drop(std::fs::remove_dir_all(format!("{path}/backup-{number}"))));
+    let (file, aside) = (format!("{path}/archive/000000/000000001.lz4"), source.path("aside"));
+    std::fs::rename(&file, &aside).unwrap();
+    target.refuses(&format!("restore {path} --at {at}"), "000000001.lz4");
+    std::fs::rename(aside, file).unwrap();
+
+    target.refuses(&format!("restore {path} --finish --as-is"), &at);
+    target.run(&format!("restore {path} --at {at}"));
+    assert_eq!(target.balance("ann"), "3");
+}
+
+#[test]
 fn old_files_are_removed() {
     let source = Site::new(8);
     let (path, service) = source.archive(" --keep 4s");
@@ -195,6 +221,7 @@ fn a_move_loses_nothing() {
     new.wait_as_standby();
     assert!(new.balance("ann").contains("is a standby"));
 
+    new.refuses("export", "no snapshots");
     new.refuses("entities close", "is a standby");
     let _later = new.serve(&format!("restore {path} --follow --finish"));
     wait_until("the earlier one ends", || earlier.0.try_wait().unwrap().is_some());

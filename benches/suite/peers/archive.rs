@@ -1,8 +1,9 @@
 //! The archive of entities: what it adds to a call, how fast it and a standby catch up, and their memory.
 
-use super::client::{Protocol, Work};
+use super::client::{Client, Protocol, Work};
+use super::collections::{CALM_AFTER, NOTES_AT_A_TIME};
 use super::entities::{in_turn, load};
-use super::{compare, middle, workflows};
+use super::{compare, middle};
 use crate::node::{Cluster, Process, Programs, now};
 use crate::table::{Bar, Table};
 use crate::{Outcome, Suite};
@@ -115,7 +116,12 @@ pub async fn memory(suite: &Suite, programs: &Programs, table: &mut Table) -> Ou
 
     for (host, keys) in [(132, 0..MILLION), (133, MILLION..10 * MILLION)] {
         let (node, directory) = (source.node(0)?, suite.directory.path().join(format!("archive{host}")));
-        workflows::fill(node, keys, false).await?;
+        let mut client = Client::connect(Protocol::Http, node.http).await?;
+        for first in keys.step_by(NOTES_AT_A_TIME as usize) {
+            client.post(&format!("/notes/{first}/fill/{}", first + NOTES_AT_A_TIME), "").await?;
+        }
+        tokio::time::sleep(CALM_AFTER).await;
+
         let archived = archive(programs, &directory, node).await?.most_mb;
         command(programs, ["backup", "--stop"], &directory, node).output()?;
         found.push([archived, restore(programs, &directory, start(host)?.node(0)?).await?.most_mb].concat());

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 const MILLION: u64 = 1_000_000;
 const ELEMENTS_AT_A_TIME: u64 = 5000;
-const NOTES_AT_A_TIME: u64 = 50_000;
+pub const NOTES_AT_A_TIME: u64 = 50_000;
 const MESSAGES: u64 = 30_000;
 const ARRIVED_WITHIN: Duration = Duration::from_secs(120);
 /// The receipts of the calls that have filled a cluster are removed within this time, which would count for the load.
-const CALM_AFTER: Duration = Duration::from_secs(140);
+pub const CALM_AFTER: Duration = Duration::from_secs(140);
 
 async fn post(cluster: &Cluster<'_>, node: u64, path: &str, body: &str) -> Outcome {
     Ok(Client::connect(Protocol::Http, cluster.node(node as usize % 3)?.http).await?.post(path, body).await?)

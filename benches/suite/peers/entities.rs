@@ -173,7 +173,7 @@ pub async fn measure(
         archive::costs(suite, &programs, table).await?;
     }
     if is_wanted("large-archive") {
-        archive::memory(suite, &trips, table).await?;
+        archive::memory(suite, &programs, table).await?;
     }
     if is_wanted("idle") { idle(suite, &programs, table).await } else { Ok(()) }
 }

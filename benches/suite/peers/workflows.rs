@@ -81,7 +81,7 @@ pub async fn costs(suite: &Suite, programs: &Programs, table: &mut Table) -> Out
 }
 
 /// Creates the trips with these numbers.
-pub async fn fill(node: &Process, numbers: std::ops::Range<u64>, sleeps: bool) -> Outcome {
+async fn fill(node: &Process, numbers: std::ops::Range<u64>, sleeps: bool) -> Outcome {
     let mut client = Client::connect(Protocol::Http, node.http).await?;
     for first in numbers.step_by(FILLED_AT_A_TIME as usize) {
         client.post(&format!("/trips/{first}/fill/{}/{sleeps}", first + FILLED_AT_A_TIME), "").await?;

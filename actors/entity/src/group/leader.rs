@@ -371,6 +371,13 @@ impl Leader {
     }
 
     fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {
+        if self.is_restoring() && self.standby.is_some() && matches!(read, Read::Snapshot(_)) {
+            self.holds.clear();
+            return reply.send(Err(EntityError::Wrong(
+                "a standby has no snapshots; read its archive instead".to_owned(),
+            )
+            .into()));
+        }
         if self.is_restoring() && matches!(read, Read::Events { .. } | Read::Snapshot(_)) {
             return reply.send(Err(self.refusal_while_closed().into()));
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringwork_cluster::backup::rows;
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
 use ringwork_server::command::client::CliError;
+use ringwork_server::command::progress::Progress;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt::Display;
@@ -74,6 +75,8 @@ pub(super) struct Point {
     pub(super) end_segment: u64,
     pub(super) cut: u64,
     pub(super) at_ms: u64,
+    /// Whether the operator has named that time.
+    pub(super) is_chosen: bool,
     pub(super) is_final: bool,
 }
 
@@ -112,6 +115,7 @@ impl Span {
             end_segment: self.next_segment,
             cut,
             at_ms: until_ms,
+            is_chosen: false,
             is_final: self.is_final,
         })
     }
@@ -279,7 +283,7 @@ impl Archive {
             let Some(at_ms) = at_ms else { return span.last() };
             let base =
                 span.bases.iter().rfind(|base| (base.from_ms..=span.reach.until_ms).contains(&at_ms))?;
-            Some(Point { base: base.clone(), at_ms, is_final: false, ..span.last()? })
+            Some(Point { base: base.clone(), at_ms, is_chosen: true, is_final: false, ..span.last()? })
         };
         let uncovered =
             || CliError::Failed(format!("that time cannot be restored: {}", self.head.describe()));
@@ -297,6 +301,25 @@ impl Archive {
             }
         }
         Ok(Point { cut: point.cut.min(least), ..point })
+    }
+
+    /// The base of a point, or an earlier one if that is damaged. The oldest one is left to its reader to check.
+    pub(super) fn intact_base(&self, directory: &Directory, point: &Point) -> Base {
+        let bases = self.head.spans().filter(|span| span.number == point.span).flat_map(|span| &span.bases);
+        let mut chosen = &point.base;
+        for earlier in bases.rev().filter(|base| base.backup < point.base.backup) {
+            match chosen
+                .manifest(directory)
+                .and_then(|it| directory.verify(&it, |_| true, &mut Progress::new()))
+            {
+                Ok(()) => break,
+                Err(error) => {
+                    super::warn(&format!("beginning with backup {} instead: {error}", earlier.backup))
+                }
+            }
+            chosen = earlier;
+        }
+        chosen.clone()
     }
 
     /// Names the first damaged or missing file after each base.
@@ -362,7 +385,8 @@ impl Chosen {
             None if at_ms.is_some() => Err(lacks_archive(path)),
             None => Ok(Self { manifest: directory.finished(number)?, directory, later: None }),
             Some(archive) => {
-                let point = archive.point(at_ms)?;
+                let mut point = archive.point(at_ms)?;
+                point.base = archive.intact_base(&directory, &point);
                 Ok(Self {
                     manifest: point.base.manifest(&directory)?,
                     directory,

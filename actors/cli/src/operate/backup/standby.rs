@@ -35,6 +35,8 @@ struct Applied {
     cut: u64,
     goal: u64,
     at_ms: u64,
+    /// The time that `--at` has named. What follows may be the accident.
+    chosen_ms: Option<u64>,
 }
 
 pub(super) struct Standby<'a> {
@@ -85,10 +87,22 @@ impl<'a> Standby<'a> {
         let claimed = claimed.map_err(|error| begun.err().unwrap_or(error))?;
 
         let claimed: Value = serde_json::from_slice(&claimed).map_err(|_| unreadable())?;
-        let Base { segment, cut: goal, from_ms: at_ms, .. } = point.base;
-        let new = Applied { span: point.span, base: Some(point.base.clone()), segment, cut: 0, goal, at_ms };
-        let applied =
-            claimed["progress"].as_str().map_or(Ok(new), serde_json::from_str).map_err(|_| unreadable())?;
+        let new = || {
+            let base @ Base { segment, cut: goal, from_ms: at_ms, .. } =
+                archive.intact_base(directory, point);
+            Ok(Applied { span: point.span, base: Some(base), segment, cut: 0, goal, at_ms, chosen_ms: None })
+        };
+        let mut applied =
+            claimed["progress"].as_str().map_or_else(new, serde_json::from_str).map_err(|_| unreadable())?;
+
+        if let Some(at) =
+            applied.chosen_ms.filter(|_| !point.is_chosen && claimed["is_sealed"] != true).map(time)
+        {
+            return Err(CliError::Failed(format!(
+                "a restore to {at} was interrupted here; run it again with --at"
+            )));
+        }
+        applied.chosen_ms = point.is_chosen.then_some(point.at_ms);
 
         let (turn, is_sealed) =
             ((claimed["turn"][0].as_u64().ok_or_else(unreadable)?, 0), claimed["is_sealed"] == true);
@@ -213,7 +227,9 @@ impl<'a> Standby<'a> {
                 return Err(self.cannot_go_on("the archive no longer has the next changes"));
             }
             () if point.cut < self.applied.goal => {
-                return Err(self.cannot_go_on("a standby cannot go back in time"));
+                return Err(CliError::Failed(
+                    "this cluster is past that time; choose a later one, or an empty cluster".to_owned(),
+                ));
             }
             () => {}
         }
