@@ -30,7 +30,7 @@ async function tryAllRoutes(node, admin, further, open) {
       const expected = /^\/(ping|health|admin\/ui)/.test(path) ? ANYBODY : open[`${method.replace("HEAD", "GET")} ${path}`];
 
       // The ledger also describes entities that it does not host. Their paths are missing files.
-      if (open["GET /"] && /^\/(accounts|wallets|lists|notes|echoes|entity)/.test(path) && answers.every(({ status }) => status === 404)) continue;
+      if (open["GET /"] && /^\/(accounts|wallets|lists|notes|echoes|entity|trips|orders|stock)/.test(path) && answers.every(({ status }) => status === 404)) continue;
       assert.equal(answers.map(({ status }) => outcome(status)).join(" "), expected ?? CLOSED, `${method} ${path}`);
     }
   }
