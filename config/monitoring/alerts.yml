@@ -159,7 +159,7 @@ groups:
         annotations:
           summary: "The archive of the entities of {{ $labels.instance }} is behind."
           description: "See whether the command 'backup --follow' runs, and what it says."
-      - alert: RingworkStandbyLags
+      - alert: RingworkEntityStandbyLags
         expr: ringwork_entity_standby_lag_seconds > 60
         for: 2m
         labels:

@@ -158,7 +158,7 @@ tests:
     promql_expr_test:
       - expr: *firing
         eval_time: 7h
-        exp_samples: [{labels: '{alertname="RingworkStandbyLags", job="ill"}', value: 1}]
+        exp_samples: [{labels: '{alertname="RingworkEntityStandbyLags", job="ill"}', value: 1}]
 
   - interval: 1m
     input_series:
