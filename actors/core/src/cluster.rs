@@ -4,5 +4,6 @@
 pub mod completeness;
 pub mod membership;
 pub mod metadata;
+pub(crate) mod scale;
 #[doc(hidden)]
 pub mod uptime;

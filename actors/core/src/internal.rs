@@ -17,6 +17,10 @@ pub mod quarantine {
     pub use crate::module::quarantine::*;
 }
 
+pub mod scale {
+    pub use crate::cluster::scale::*;
+}
+
 pub mod shares {
     pub use crate::module::shares::*;
 }

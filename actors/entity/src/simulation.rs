@@ -126,7 +126,7 @@ impl<E: Entity> Client<E> {
     pub async fn rows_of<O: Entity>(&self, key: &str) -> Result<usize, EntityError> {
         let (caller, address) = (&self.entities.caller, Address::new(O::NAME, key.as_bytes())?);
         let read = Read::Keys { prefix: Blob::default(), from: Blob::default(), most: usize::MAX };
-        let rows: Vec<Blob> = caller.read(caller.group_of(&address), read).await?;
+        let rows: Vec<Blob> = caller.read(caller.layout().await?.group_of(&address), read).await?;
         Ok(rows.iter().filter(|row| Address::of_row(row).as_ref() == Some(&address)).count())
     }
 
@@ -134,7 +134,7 @@ impl<E: Entity> Client<E> {
     #[doc(hidden)]
     pub async fn voters_of<O: Entity>(&self, key: &str) -> Option<Vec<String>> {
         let local = Consensus::of(&self.entities.caller.node)?.local.clone();
-        let group = local.caller.group_of(&Address::new(O::NAME, key.as_bytes()).ok()?);
+        let group = local.caller.layout().await.ok()?.group_of(&Address::new(O::NAME, key.as_bytes()).ok()?);
         let mut group = status::groups(&local).await.swap_remove(group.into());
         let leader = group.leader?;
         group.voters.sort_by_key(|name| *name != leader);
@@ -234,8 +234,8 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
         return Ok(serde_json::to_string(&group).ok());
     }
 
-    let indexes = indexes::status(&local).await;
-    if let Some(index) = indexes.iter().find(|index| index.built_groups < caller.groups().len()) {
+    let (layout, indexes) = (caller.layout().await?, indexes::status(&local).await);
+    if let Some(index) = indexes.iter().find(|index| index.built_groups < layout.count) {
         return Ok(Some(format!(
             "the index {} of {} is not built: {:?}",
             index.name, index.entity, index.obstacle
@@ -243,7 +243,7 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
     }
 
     // A message can cause another one in a group that has been looked at.
-    for group in caller.groups().chain(caller.groups()) {
+    for group in layout.groups().chain(layout.groups()) {
         let read = Read::Keys { prefix: vec![rows::JOB].into(), from: Blob::default(), most: usize::MAX };
         for row in caller.read::<Vec<Blob>>(group, read).await? {
             if let Some(address) =
@@ -328,7 +328,7 @@ impl<E: Registered> Service for Hosting<E> {
             let state = consensus.local.node.ring.load().state().clone();
             let has_greeted_all =
                 state.members().all(|(node, _)| locked(&consensus.local.detector).trusts(node));
-            let has_three = crate::store::placement::intended(&state, 0, 3).len() == 3;
+            let has_three = consensus.local.caller.likely_layout().intended(&state, 0, 3).len() == 3;
 
             // A member that is about to be removed by force is no longer invited. Its disk is as good as lost.
             let is_invited = |node| {

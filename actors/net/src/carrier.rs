@@ -1,5 +1,5 @@
 //! Moves the bytes of one connection, on one thread: writes queued frames, reads and decodes frames, passes them on,
-//! and checks timeouts. This module decides when a connection is broken (nothing received for too long) and when to
+//! and checks timeouts. `keepalive` decides when a connection is broken (nothing received for too long) and when to
 //! send a ping. The handler decides what messages mean.
 //!
 //! The same task reads and writes, so that the replies to all requests from one read leave in one write, without
@@ -7,14 +7,15 @@
 
 use super::error::LinkError;
 use super::handler::{Incoming, NetworkHandler};
+use super::keepalive::Keepalive;
 use super::link::{Link, LinkEnd, Responder, Work, tell};
 use super::network::NetworkLimits;
 use super::peer::{EndNotice, PeerSlot};
 use super::socket::Socket;
 use bytes::BytesMut;
 use ringwork_core::limits::FRAME_BYTES_MAX;
-use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameHeader, FrameKind};
-use ringwork_core::wire::handshake::shown;
+use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameKind};
+use ringwork_core::wire::handshake::{FEATURE_LARGE_CLUSTERS, shown};
 use ringwork_core::wire::parts::PartedIn;
 use ringwork_platform::post::Permit;
 use ringwork_platform::telemetry::Telemetry;
@@ -23,6 +24,7 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -30,10 +32,11 @@ use tokio::time::Sleep;
 
 /// Maximum size of one write: about as much as a socket accepts at once.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
-/// Number of bytes to read at a time.
-const READ_BYTES: usize = 64 * 1024;
-/// If less space than this is free at the end of the read buffer, it is enlarged before the next read.
-const READ_BYTES_MIN: usize = 8 * 1024;
+/// The sizes of the read buffer. A node can have hundreds of connections, so only busy ones get the larger one.
+const READ_BYTES_MIN: usize = 512;
+const READ_BYTES_MAX: usize = 64 * 1024;
+/// A read buffer that is used up within this time is followed by a larger one.
+const BUSY_WITHIN: Duration = Duration::from_millis(100);
 /// A write buffer larger than this is freed after use.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 /// How often requests are checked for expired deadlines.
@@ -58,6 +61,8 @@ pub(super) struct ConnectionContext {
     pub(super) clock: Clock,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) limits: NetworkLimits,
+    /// The number of other members.
+    pub(super) peers: AtomicUsize,
 }
 
 /// The task that reads and writes one connection. This future runs as long as the connection exists.
@@ -68,6 +73,9 @@ pub(super) struct Carrier {
     decoder: FrameDecoder,
     parted: PartedIn,
     read: BytesMut,
+    /// The size of that buffer, and when it was last used up.
+    read_bytes: usize,
+    refilled_at: Moment,
     writing: Vec<u8>,
     written: usize,
     /// Whether anything was received since the clock was last read. `wrote` is the same for writes.
@@ -75,8 +83,7 @@ pub(super) struct Carrier {
     wrote: bool,
     /// With TLS, written bytes may still be in a buffer.
     unflushed: bool,
-    last_heard: Moment,
-    last_wrote: Moment,
+    keepalive: Keepalive,
     /// End of the additional time after a silence was noticed.
     grace_until: Option<Moment>,
     next_sweep: Moment,
@@ -126,19 +133,20 @@ impl Carrier {
         let (peer, notice) = peer.unzip();
 
         Self {
+            keepalive: Keepalive::new(now, &context.limits),
             context,
             link,
             socket,
             decoder: FrameDecoder::new(FRAME_BYTES_MAX),
             parted: PartedIn::default(),
-            read,
+            read: BytesMut::from(&read[..]),
+            read_bytes: READ_BYTES_MIN,
+            refilled_at: Moment::ZERO,
             writing: Vec::new(),
             written: 0,
             heard: true,
             wrote: true,
             unflushed: false,
-            last_heard: now,
-            last_wrote: now,
             grace_until: None,
             next_sweep: now,
             armed: Moment::MAX,
@@ -248,10 +256,8 @@ impl Carrier {
 
     /// Reads once. Returns false if there is nothing to read.
     fn fill(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkEnd> {
-        if self.read.capacity() - self.read.len() < READ_BYTES_MIN {
-            // The buffer for a large frame grows as its bytes arrive, not when its length is announced.
-            let room = self.read.len().clamp(READ_BYTES, FRAME_BYTES_MAX);
-            self.read.reserve(room);
+        if self.read.capacity() - self.read.len() < self.read_bytes / 8 {
+            self.make_room();
         }
         let read = pin!(self.socket.read_buf(&mut self.read)).poll(cx);
         match read {
@@ -268,6 +274,30 @@ impl Carrier {
             }
             Poll::Ready(Err(error)) => Err(LinkEnd::reset(format!("reading failed: {error}"))),
         }
+    }
+
+    fn make_room(&mut self) {
+        let now = self.context.clock.moment();
+        if now < std::mem::replace(&mut self.refilled_at, now) + BUSY_WITHIN {
+            self.read_bytes = READ_BYTES_MAX.min(4 * self.read_bytes);
+        } else {
+            self.shrink_buffers(self.read_bytes / 2);
+        }
+        // The buffer for a large frame grows as its bytes arrive, not when its length is announced.
+        self.read.reserve(self.read.len().clamp(self.read_bytes, FRAME_BYTES_MAX));
+    }
+
+    fn shrink_buffers(&mut self, bytes: usize) {
+        let bytes = bytes.max(READ_BYTES_MIN);
+        if bytes < self.read_bytes && self.read.len() < bytes {
+            self.read_bytes = bytes;
+            let rest = std::mem::replace(&mut self.read, BytesMut::with_capacity(bytes));
+            self.read.extend_from_slice(&rest);
+        }
+        if self.writing.is_empty() && self.writing.capacity() > bytes {
+            self.writing = Vec::new();
+        }
+        self.link.shrink_queue(bytes);
     }
 
     /// Processes every complete frame that was read.
@@ -339,7 +369,7 @@ impl Carrier {
                     tell(callback, Err(LinkError::Dropped));
                 }
             }
-            FrameKind::Ping => {}
+            FrameKind::Ping => self.keepalive.hear_ping(&header, &self.context.limits),
             FrameKind::Goodbye => {
                 return Err(LinkEnd::because(format!("it said goodbye: {}", shown(&incoming.body))));
             }
@@ -374,20 +404,20 @@ impl Carrier {
     fn check_timers(&mut self, blocked: bool, cx: &mut Context<'_>) -> Result<bool, LinkEnd> {
         let limits = self.context.limits;
         let now = self.context.clock.moment();
-        let silence_noticed = limits.silence_noticed();
+        let silence_noticed = self.keepalive.silence_noticed(&limits);
 
         if std::mem::take(&mut self.heard) {
             if let Some(peer) = &self.peer {
                 peer.heard(now);
-                if now.saturating_sub(self.last_heard) >= silence_noticed {
+                if now.saturating_sub(self.keepalive.last_heard) >= silence_noticed {
                     peer.heard_again(self.link.from.channel, now);
                 }
             }
-            self.last_heard = now;
+            self.keepalive.hear(now);
             self.grace_until = None;
         }
         if std::mem::take(&mut self.wrote) {
-            self.last_wrote = now;
+            self.keepalive.last_wrote = now;
         }
 
         if let Some(finished) = self.finished
@@ -396,11 +426,11 @@ impl Carrier {
             return Err(LinkEnd::because("closed by this node"));
         }
 
-        let silent_until = self.last_heard + limits.silence_max;
+        let silent_until = self.keepalive.silent_until(&limits);
         // Both connections were silent, and the other one is heard again. So the node is up, and only this connection
         // is broken.
         let elsewhere = self.peer.as_ref().and_then(|peer| peer.other_heard_again(self.link.from.channel));
-        let revived = elsewhere.filter(|again| *again >= self.last_heard + silence_noticed);
+        let revived = elsewhere.filter(|again| *again >= self.keepalive.last_heard + silence_noticed);
         let mut wake_at = revived.map_or(silent_until, |again| silent_until.min(again + REVIVAL_GRACE));
         if now >= wake_at {
             wake_at = *self.grace_until.get_or_insert(now + SILENCE_GRACE);
@@ -418,17 +448,20 @@ impl Carrier {
             self.link.sweep(now);
         }
 
-        if !blocked && self.finished.is_none() {
-            if now >= self.last_wrote + limits.ping_after {
-                self.link.send_own(&FrameHeader::bare(FrameKind::Ping), &[]);
-                return Ok(true);
-            }
-            wake_at = wake_at.min(self.last_wrote + limits.ping_after);
-        }
-
         if self.link.has_pending() {
+            self.keepalive.await_replies(now, &limits);
             wake_at = wake_at.min(self.next_sweep);
         }
+
+        if !blocked && self.finished.is_none() {
+            let ping_at = self.keepalive.next_ping_at(&limits);
+            if self.link.take_doubt() || now >= ping_at {
+                self.ping(now);
+                return Ok(true);
+            }
+            wake_at = wake_at.min(ping_at);
+        }
+
         if let Some(finished) = self.finished {
             wake_at = wake_at.min(finished + GOODBYE_WITHIN);
         }
@@ -445,6 +478,17 @@ impl Carrier {
             }
             Poll::Pending => Ok(false),
         }
+    }
+
+    fn ping(&mut self, now: Moment) {
+        if now > self.refilled_at + BUSY_WITHIN {
+            self.shrink_buffers(0);
+        }
+
+        // Earlier releases, and guests, expect the usual interval.
+        let may_be_rare = self.peer.is_some() && self.link.features & FEATURE_LARGE_CLUSTERS != 0;
+        let peers = if may_be_rare { self.context.peers.load(Ordering::Relaxed) } else { 0 };
+        self.link.send_own(&self.keepalive.ping(now, peers, &self.context.limits), &[]);
     }
 
     fn finish(&mut self, end: LinkEnd) {

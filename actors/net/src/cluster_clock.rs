@@ -6,6 +6,7 @@ use crate::families;
 use crate::{Channel, Incoming, LinkError, Network};
 use ringwork_core::clock::agreement::{Bounds, ClockReadings};
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::scale::{FAN_OUT_MAX, successors};
 use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How often every member is asked for its clock.
+/// How often members are asked for their clocks. In a large cluster they take turns.
 const ASKED_EVERY_MS: u64 = 10_000;
 /// How often members that have not answered yet are asked again: a node that starts waits for them.
 const ASKED_AGAIN_MS: u64 = 500;
@@ -32,10 +33,24 @@ struct PeerClocks {
     /// question.
     answered: BTreeSet<NodeId>,
     others: Vec<NodeId>,
+    /// The member behind which the next turn begins.
+    asked_last: Option<NodeId>,
     asked_ms: Option<u64>,
     asked_again_ms: Option<u64>,
     /// Whether a clock difference has been logged. It is logged once, and again when it is gone.
     is_wrong: bool,
+}
+
+impl PeerClocks {
+    fn next_turn(&mut self, me: NodeId) -> Vec<NodeId> {
+        // All clocks may have been set, and then the correction has to end soon.
+        if self.others.len() <= FAN_OUT_MAX || self.is_wrong {
+            return self.others.clone();
+        }
+        let turn = Vec::from_iter(successors(&self.others, self.asked_last.unwrap_or(me)).take(FAN_OUT_MAX));
+        self.asked_last = turn.last().copied();
+        turn
+    }
 }
 
 /// The machine's clock, corrected to stay within the bounds that a majority of the other members agrees on.
@@ -114,7 +129,9 @@ impl ClusterClock {
     pub fn set_others(&self, others: &[NodeId]) {
         let mut heard = self.heard();
         heard.others = others.to_vec();
+        heard.others.sort_unstable();
         heard.answered.retain(|node| others.contains(node));
+        heard.readings.retain(others, moment_ms(&self.machine));
         self.update_bounds(&mut heard);
     }
 
@@ -126,7 +143,9 @@ impl ClusterClock {
             let mut heard = self.heard();
             if due(heard.asked_ms, ASKED_EVERY_MS) {
                 (heard.asked_ms, heard.asked_again_ms) = (Some(now_ms), Some(now_ms));
-                heard.others.clone()
+                let PeerClocks { readings, others, .. } = &mut *heard;
+                readings.retain(others, now_ms);
+                heard.next_turn(network.inner().options.node)
             } else if due(heard.asked_again_ms, ASKED_AGAIN_MS) {
                 heard.asked_again_ms = Some(now_ms);
                 heard.others.iter().filter(|node| !heard.answered.contains(node)).copied().collect()
@@ -173,7 +192,6 @@ impl ClusterClock {
         let wall_ms = self.machine.wall_ms();
         let now_ms = moment_ms(&self.machine);
         let PeerClocks { readings, others, .. } = heard;
-        readings.retain(others, now_ms);
         let bounds = readings.bounds(others.len());
         self.least_ms.store(bounds.least_ms.unwrap_or(NO_LEAST), Ordering::Relaxed);
         self.most_ms.store(bounds.most_ms.unwrap_or(NO_MOST), Ordering::Relaxed);

@@ -23,6 +23,7 @@ mod greet;
 mod guest;
 mod handler;
 mod identify_peer;
+mod keepalive;
 pub mod latencies;
 mod link;
 mod listener;

@@ -20,6 +20,7 @@ use ringwork_core::wire::parts::PartedOut;
 use ringwork_platform::locks::locked;
 use ringwork_platform::telemetry::Telemetry;
 use ringwork_platform::time::{Clock, Moment};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
@@ -103,6 +104,7 @@ pub(super) struct Link {
     pub(super) features: u64,
     /// Whether both sides accept messages in parts.
     pub(super) takes_parts: bool,
+    is_doubted: AtomicBool,
     clock: Clock,
     telemetry: Arc<Telemetry>,
 }
@@ -145,6 +147,7 @@ impl Link {
             parted_bytes_max,
             features,
             takes_parts: features & FEATURE_PARTS != 0,
+            is_doubted: AtomicBool::new(false),
             clock,
             telemetry,
         })
@@ -376,6 +379,24 @@ impl Link {
     /// Makes the carrier check its timeouts, if it sleeps.
     pub(super) fn rouse(&self) {
         wake(locked(&self.state));
+    }
+
+    /// Has a ping sent now. If the other machine has restarted, it answers with a reset.
+    pub(super) fn doubt(&self) {
+        self.is_doubted.store(true, Ordering::Relaxed);
+        self.rouse();
+    }
+
+    pub(super) fn take_doubt(&self) -> bool {
+        self.is_doubted.load(Ordering::Relaxed) && self.is_doubted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Frees an empty queue that has room for more than `bytes`.
+    pub(super) fn shrink_queue(&self, bytes: usize) {
+        let queue = &mut locked(&self.state).queue;
+        if queue.is_empty() && queue.capacity() > bytes {
+            *queue = Vec::new();
+        }
     }
 
     /// For the carrier, when it cannot write: whether the connection has to end nevertheless.

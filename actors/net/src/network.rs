@@ -90,13 +90,6 @@ pub struct NetworkLimits {
     pub redial_max: Duration,
 }
 
-impl NetworkLimits {
-    /// A silence longer than the interval of pings and their delay can explain.
-    pub(super) fn silence_noticed(&self) -> Duration {
-        self.ping_after + self.ping_after / 2
-    }
-}
-
 impl Default for NetworkLimits {
     fn default() -> Self {
         Self {
@@ -166,6 +159,7 @@ struct Entry {
     node: NodeId,
     slot: Arc<PeerSlot>,
     peer: Postbox<Peer>,
+    name: String,
     address: String,
 }
 
@@ -276,18 +270,19 @@ impl Inner {
         let before = self.peers.load_full();
         let mut after = Vec::with_capacity(specs.len());
         for spec in specs {
-            let node = spec.node;
-            let address = spec.address.clone();
+            let (node, name, address) = (spec.node, spec.name.clone(), spec.address.clone());
             after.push(match find(&before, node) {
                 Some(entry) => {
-                    entry.peer.post_control(PeerMessage::Spec(spec));
-                    Entry { node, slot: entry.slot.clone(), peer: entry.peer.clone(), address }
+                    if (&name, &address) != (&entry.name, &entry.address) {
+                        entry.peer.post_control(PeerMessage::Spec(spec));
+                    }
+                    Entry { node, slot: entry.slot.clone(), peer: entry.peer.clone(), name, address }
                 }
                 None => {
                     let slot = PeerSlot::new();
                     let shard = self.shards.fetch_add(1, Ordering::Relaxed);
                     let peer = Peer::start(self.clone(), spec, slot.clone(), shard);
-                    Entry { node, slot, peer, address }
+                    Entry { node, slot, peer, name, address }
                 }
             });
         }
@@ -296,6 +291,7 @@ impl Inner {
             let (done, _) = oneshot::channel();
             entry.peer.post_control(PeerMessage::Stop("no longer a peer of this node", done));
         }
+        self.context.peers.store(after.len(), Ordering::Relaxed);
         self.peers.store(Arc::new(after));
     }
 
@@ -350,7 +346,13 @@ impl Network {
         let unable = |source| NetworkError::Listen { address, source };
         let (bound, local_address) = socket::bind(&options.transport, address).map_err(unable)?;
 
-        let context = ConnectionContext { handler, clock, telemetry, limits: options.limits };
+        let context = ConnectionContext {
+            handler,
+            clock,
+            telemetry,
+            limits: options.limits,
+            peers: AtomicUsize::new(0),
+        };
         let inner = Arc::new(Inner {
             options,
             context: Arc::new(context),

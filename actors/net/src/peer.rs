@@ -14,6 +14,7 @@ use super::socket::Socket;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use arc_swap::ArcSwapOption;
 use bytes::BytesMut;
+use ringwork_core::internal::scale::FAN_OUT_MAX;
 use ringwork_core::wire::handshake::{
     FEATURE_RENEWAL, FEATURES, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Purpose, RefusalReason, Welcome,
 };
@@ -295,8 +296,11 @@ impl Peer {
         }
         let limits = self.inner.context.limits;
         let random = self.inner.randomness.bytes::<8>().map_or(u64::MAX, u64::from_be_bytes);
+        // A node that returns connects or knocks by itself, so hundreds of others need not try all the time.
+        let peers = self.inner.context.peers.load(Ordering::Relaxed);
+        let pause_max = limits.redial_max * peers.div_ceil(FAN_OUT_MAX).max(1) as u32;
         let line = &mut self.lines[channel as usize];
-        let pause = redial_pause(limits.redial_min, limits.redial_max, line.failed, random);
+        let pause = redial_pause(limits.redial_min, pause_max, line.failed, random);
         line.failed = line.failed.saturating_add(1);
         let again = ctx.run_later(pause, move |peer, ctx| {
             peer.line(channel).waiting = None;
@@ -561,6 +565,7 @@ impl Handler<Posted<PeerMessage>> for Peer {
             PeerMessage::Ended(channel, serial, end) => self.on_link_end(channel, serial, end, ctx),
             PeerMessage::Nudge => {
                 for channel in Channel::ALL {
+                    self.slot.link(channel).load().iter().for_each(|link| link.doubt());
                     self.line(channel).failed = 0;
                     self.dial(channel, ctx);
                 }

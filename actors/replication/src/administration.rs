@@ -170,7 +170,7 @@ impl Replication {
         for module in names {
             if self.node.entity_hooks().is_some_and(|hooks| hooks.jobs.has_entity(module)) {
                 return Err(format!(
-                    "{module} has entities, which are not linked; move them by backup and restore"
+                    "{module} has entities, which are not linked; follow them with an archive"
                 ));
             }
             chosen.push(self.service(module)?.facts());

@@ -17,6 +17,7 @@ pub mod disk;
 pub mod faults;
 #[doc(hidden)]
 pub mod final_check;
+mod fleet;
 #[doc(hidden)]
 pub mod history;
 #[doc(hidden)]
@@ -59,4 +60,5 @@ pub use final_check as last_look;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::disk::damage::JournalDamage;
+    pub use crate::fleet::{Fleet, ZONES};
 }

@@ -37,12 +37,18 @@ pub const PORT: u16 = 8099;
 
 /// Where a node listens.
 pub fn address_of(node: u8) -> SocketAddr {
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, node)), PORT)
+    wide_address_of(node.into())
 }
 
-fn node_at(address: SocketAddr) -> u8 {
+/// The released functions number nodes with one byte. Those with `wide` in their names are for larger clusters.
+pub(crate) fn wide_address_of(node: u16) -> SocketAddr {
+    let [high, low] = node.to_be_bytes();
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, high, low)), PORT)
+}
+
+fn node_at(address: SocketAddr) -> u16 {
     match address.ip() {
-        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V4(ip) => ip.to_bits() as u16,
         IpAddr::V6(_) => 0,
     }
 }
@@ -81,12 +87,12 @@ struct Inner {
     trace: Trace,
     weather: LinkQuality,
     /// Overrides of `weather` for single links, by (from, to).
-    local: BTreeMap<(u8, u8), LinkQuality>,
+    local: BTreeMap<(u16, u16), LinkQuality>,
     /// The links that are cut, with the time of the cut.
-    cut: BTreeMap<(u8, u8), Instant>,
-    without_power: BTreeSet<u8>,
+    cut: BTreeMap<(u16, u16), Instant>,
+    without_power: BTreeSet<u16>,
     /// Pairs [from, to]: on connections that `from` dials to `to`, all answers but the first ones are delayed.
-    late_answers: BTreeSet<[u8; 2]>,
+    late_answers: BTreeSet<[u16; 2]>,
     listeners: BTreeMap<SocketAddr, Listening>,
     connections: BTreeMap<u64, Connection>,
     next: u64,
@@ -119,7 +125,7 @@ struct Listening {
 
 /// Two pipes; the first carries the data of the dialling end.
 struct Connection {
-    ends: [u8; 2],
+    ends: [u16; 2],
     pipes: [Pipe; 2],
     /// When each end learns that the connection is gone.
     reset: [Option<Instant>; 2],
@@ -144,12 +150,12 @@ fn now() -> Instant {
 }
 
 impl Inner {
-    fn weather(&self, from: u8, to: u8) -> LinkQuality {
+    fn weather(&self, from: u16, to: u16) -> LinkQuality {
         self.local.get(&(from, to)).copied().unwrap_or(self.weather)
     }
 
     /// Draws the transit time of a packet.
-    fn travel(&mut self, from: u8, to: u8) -> Duration {
+    fn travel(&mut self, from: u16, to: u16) -> Duration {
         let weather = self.weather(from, to);
         let span = (weather.latency_max - weather.latency_min).as_micros() as u64;
         let mut time = weather.latency_min + Duration::from_micros(self.draw.below(span + 1));
@@ -163,7 +169,7 @@ impl Inner {
         time
     }
 
-    fn is_cut(&self, from: u8, to: u8) -> bool {
+    fn is_cut(&self, from: u16, to: u16) -> bool {
         self.cut.contains_key(&(from, to))
     }
 
@@ -173,7 +179,7 @@ impl Inner {
         if self.without_power.contains(&from) {
             return;
         }
-        self.trace.packet(from, to, number, &bytes);
+        self.trace.packet(from as u8, to as u8, number, &bytes);
         self.counts.packets += 1;
         let answers = side == 1 && connection.pipes[side].sent >= PROMPT_ANSWERS;
         let late = answers && self.late_answers.contains(&[to, from]);
@@ -210,7 +216,7 @@ impl Inner {
 
     /// Schedules the packets that were held on links that are no longer cut. Links in `mended`, which maps them to the
     /// time of their cut, get a retransmission delay; other links get none.
-    fn release(&mut self, mended: &BTreeMap<(u8, u8), Instant>) {
+    fn release(&mut self, mended: &BTreeMap<(u16, u16), Instant>) {
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
         for number in numbers {
             for side in 0..2 {
@@ -276,6 +282,10 @@ impl SimulatedNetwork {
 
     /// The transport for one node.
     pub fn at(&self, node: u8) -> Arc<dyn GivenTransport> {
+        self.wide_at(node.into())
+    }
+
+    pub(crate) fn wide_at(&self, node: u16) -> Arc<dyn GivenTransport> {
         Arc::new(NodeTransport { network: self.clone(), node })
     }
 
@@ -291,6 +301,7 @@ impl SimulatedNetwork {
 
     /// Overrides the behaviour of one direction of one link; `None` removes the override.
     pub fn set_local_weather(&self, from: u8, to: u8, weather: Option<LinkQuality>) {
+        let [from, to] = [from, to].map(u16::from);
         let mut inner = self.inner();
         match weather {
             Some(weather) => inner.local.insert((from, to), weather),
@@ -300,11 +311,13 @@ impl SimulatedNetwork {
 
     /// Cuts the link from `from` to `to`, in that direction only.
     pub fn cut(&self, from: u8, to: u8) {
+        let [from, to] = [from, to].map(u16::from);
         self.inner().cut.entry((from, to)).or_insert_with(now);
     }
 
     /// Restores the link from `from` to `to`.
     pub fn mend(&self, from: u8, to: u8) {
+        let [from, to] = [from, to].map(u16::from);
         let mut inner = self.inner();
         let mended = inner.cut.remove_entry(&(from, to)).into_iter().collect();
         inner.release(&mended);
@@ -312,6 +325,7 @@ impl SimulatedNetwork {
 
     /// Restores the link and delivers held packets without a retransmission delay.
     pub fn mend_at_once(&self, from: u8, to: u8) {
+        let [from, to] = [from, to].map(u16::from);
         let mut inner = self.inner();
         inner.cut.remove(&(from, to));
         inner.release(&BTreeMap::new());
@@ -329,11 +343,19 @@ impl SimulatedNetwork {
 
     /// Powers a machine off. Its peers are not notified.
     pub fn power_off(&self, node: u8) {
+        self.wide_power_off(node.into())
+    }
+
+    pub(crate) fn wide_power_off(&self, node: u16) {
         self.inner().without_power.insert(node);
     }
 
     /// Powers a machine on again. Its peers see their old connections reset.
     pub fn power_on(&self, node: u8) {
+        self.wide_power_on(node.into())
+    }
+
+    pub(crate) fn wide_power_on(&self, node: u16) {
         let mut inner = self.inner();
         if !inner.without_power.remove(&node) {
             return;
@@ -355,6 +377,7 @@ impl SimulatedNetwork {
 
     /// Resets all connections between two nodes at both ends, losing data in flight. Returns their number.
     pub fn reset_between(&self, one: u8, other: u8) -> usize {
+        let [one, other] = [one, other].map(u16::from);
         let mut inner = self.inner();
         let between =
             |connection: &Connection| connection.ends == [one, other] || connection.ends == [other, one];
@@ -370,6 +393,7 @@ impl SimulatedNetwork {
 
     /// Whether answers come late over connections that `from` makes to `to` from now on.
     pub fn set_late_answers(&self, from: u8, to: u8, late: bool) {
+        let [from, to] = [from, to].map(u16::from);
         let mut inner = self.inner();
         if late {
             inner.late_answers.insert([from, to]);
@@ -381,6 +405,7 @@ impl SimulatedNetwork {
     /// Stalls the data towards a node on each existing connection for its own random time, as when single packets are
     /// lost repeatedly. New connections are not affected. Returns the number of stalled connections.
     pub fn stall_towards(&self, node: u8, least_ms: u64, most_ms: u64) -> usize {
+        let node = u16::from(node);
         let mut inner = self.inner();
         let with_node = |connection: &Connection| connection.ends.iter().position(|end| *end == node);
         let sides: Vec<(u64, usize)> =
@@ -405,7 +430,7 @@ impl SimulatedNetwork {
 
 struct NodeTransport {
     network: SimulatedNetwork,
-    node: u8,
+    node: u16,
 }
 
 impl GivenTransport for NodeTransport {
@@ -440,7 +465,7 @@ impl GivenTransport for NodeTransport {
 }
 
 impl SimulatedNetwork {
-    fn poll_reachable(&self, from: u8, to: u8, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_reachable(&self, from: u16, to: u16, cx: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.inner();
         if inner.is_cut(from, to) || inner.is_cut(to, from) || inner.without_power.contains(&to) {
             inner.dialling.push(cx.waker().clone());
@@ -449,7 +474,7 @@ impl SimulatedNetwork {
         Poll::Ready(())
     }
 
-    fn establish(&self, from: u8, address: SocketAddr) -> io::Result<SimulatedStream> {
+    fn establish(&self, from: u16, address: SocketAddr) -> io::Result<SimulatedStream> {
         let mut inner = self.inner();
         if !inner.listeners.contains_key(&address) {
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -465,7 +490,7 @@ impl SimulatedNetwork {
         inner.connections.insert(number, connection);
         let end = |side| SimulatedStream { network: self.clone(), number, side, alarm: None };
         let port = 40_000 + (number % 20_000) as u16;
-        let here = SocketAddr::new(address_of(from).ip(), port);
+        let here = SocketAddr::new(wide_address_of(from).ip(), port);
         if let Some(listening) = inner.listeners.get_mut(&address) {
             listening.waiting.push_back((Box::new(end(1)), here));
             listening.sleeper.take().into_iter().for_each(Waker::wake);

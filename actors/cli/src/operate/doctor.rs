@@ -4,6 +4,7 @@
 use super::cluster::understood;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
 use ringwork_cluster::outbox::failing::FailingJobs;
+use ringwork_core::internal::scale;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, printable, write_line,
 };
@@ -119,10 +120,16 @@ impl Findings {
             let found =
                 format!("the {replicas} copies of each key are on {}", counted(holders, "node", "nodes"));
             self.add("placement", false, found, "join more nodes; see 'ringwork cluster --help'");
-        } else if let Some(count @ 1..) = sharing(&ring.node_violations).filter(|_| ring.settled) {
+        } else if let Some(count @ 1..) = sharing(&ring.node_violations).filter(|_| ring.pending.is_empty()) {
             let found = format!("for {count} of {} partitions, two copies share a node", ring.ring_size);
-            self.add("placement", false, found, "try 'ringwork cluster rebalance', or join another node");
-        } else if let Some(count @ 1..) = sharing(&ring.location_violations).filter(|_| ring.settled) {
+            let advice = match holders == replicas && !ring.ring_size.is_multiple_of(holders) {
+                true => "join another node; on these nodes, no placement of this ring keeps the copies apart",
+                false => "try 'ringwork cluster rebalance', or join another node",
+            };
+            self.add("placement", false, found, advice);
+        } else if let Some(count @ 1..) =
+            sharing(&ring.location_violations).filter(|_| ring.pending.is_empty())
+        {
             let found = format!("for {count} of {} partitions, two copies share a location", ring.ring_size);
             self.add(
                 "placement",
@@ -130,6 +137,11 @@ impl Findings {
                 found,
                 "use as many locations as copies, with equal numbers of nodes",
             );
+        }
+
+        let nodes = cluster.members.iter().filter(|member| member.status == "valid").count().max(holders);
+        if let Some(found) = scale::shortage(ring.ring_size, "partitions", nodes) {
+            self.add("placement", false, found, "move to a larger ring; see docs/large-clusters.md");
         }
 
         if !cluster.staged.is_empty() {

@@ -293,7 +293,8 @@ impl GossipAgent {
     fn state_changed(&mut self) {
         let view = self.node.ring.load_full();
         if !Arc::ptr_eq(&self.shared.0, view.state()) {
-            self.shared = GossipState::of(view.state());
+            let GossipState(earlier, digests) = &self.shared;
+            self.shared = GossipState(view.state().clone(), view.state().digests_after(earlier, digests));
         }
 
         let me = self.node.id;

@@ -7,7 +7,7 @@ pub mod file;
 
 use crate::cluster::administration::AdministrationRefusal;
 use crate::context::metadata::MetadataChange;
-use crate::context::metadata::exchange::{self, Awaited};
+use crate::context::metadata::exchange;
 use crate::context::node_core::{Ending, NodeCore};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use bytes::Bytes;
@@ -195,7 +195,7 @@ impl MetadataManager {
             return;
         }
         let node = self.node.clone();
-        let asking = async move { exchange::with_members(&node, Awaited::All).await };
+        let asking = async move { exchange::for_confirmation(&node).await };
         ctx.spawn(asking.into_actor(self).map(|(), manager, ctx| {
             manager.is_asking = false;
             if manager.is_confirmed() {
@@ -284,10 +284,10 @@ impl MetadataManager {
             tracing::error!(%error, "cannot publish the features of this node");
         }
         let active = self.metadata.features_of_all(&waited_for(&self.state));
-        let published = Arc::new(self.metadata.clone());
-        if *published != **self.shared.metadata() {
-            self.shared = SharedMetadata::of(published.clone());
+        if self.metadata != **self.shared.metadata() {
+            self.shared = SharedMetadata::of(Arc::new(self.metadata.clone()));
         }
+        let published = self.shared.metadata().clone();
         if let Some(certificates) = &self.certificates {
             certificates.set_revocations(Revocations::of(&published));
         }
@@ -362,7 +362,13 @@ impl MetadataManager {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let view = self.node.ring.load_full();
         if !Arc::ptr_eq(view.state(), &self.state) {
-            self.settle(ctx);
+            // Only the members matter here, and most changes are of reports or of ownership.
+            let before = std::mem::replace(&mut self.state, view.state().clone());
+            let is_same =
+                before.cluster() == self.state.cluster() && before.everybody() == self.state.everybody();
+            if !is_same || !self.node.metadata.is_confirmed() {
+                self.settle(ctx);
+            }
         }
         self.ask_for_confirmation(ctx);
 

@@ -4,6 +4,7 @@ use crate::cluster::administration::{PlanStatus, PlannedMove, PlannedShare, Stag
 use ringwork_core::cluster::membership::{ChangeDetail, ChangeKind, ClusterState, Plan, Status};
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::scale;
 use ringwork_core::limits::TARGET_N;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,6 +75,7 @@ pub(super) fn plan_status(state: &ClusterState, plan: &Plan, n_val: usize) -> Pl
         warnings: warnings(state, plan)
             .into_iter()
             .chain(crowding(state, plan, n_val))
+            .chain(lasting_crowding(&plan.claim.owners, n_val))
             .chain(losses(state, plan, n_val))
             .collect(),
     }
@@ -115,6 +117,21 @@ fn crowding(state: &ClusterState, plan: &Plan, n_val: usize) -> Option<String> {
     })
 }
 
+/// A warning if two copies of some keys stay on one node after the moves, although there are enough nodes.
+fn lasting_crowding(owners: &[NodeId], n_val: usize) -> Option<String> {
+    let owner = |place: usize| owners[place % owners.len()];
+    let is_crowded = |first: &usize| {
+        (*first..first + n_val).any(|one| (*first..one).any(|other| owner(one) == owner(other)))
+    };
+    let (crowded, size) = ((0..owners.len()).filter(is_crowded).count(), owners.len());
+    (crowded > 0 && BTreeSet::from_iter(owners).len() >= n_val).then(|| {
+        format!(
+            "for {crowded} of {size} partitions, two of the {n_val} copies stay on one node, and are lost together; \
+             more nodes, or a ring whose size is a multiple of their number, keep them apart"
+        )
+    })
+}
+
 fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     let eligible = plan.statuses.values().filter(|status| status.can_own()).count();
@@ -131,6 +148,8 @@ fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
             "{} nodes get nothing: the ring has {partitions} partitions",
             eligible - partitions
         ));
+    } else if let Some(shortage) = scale::shortage(partitions, "partitions", eligible) {
+        warnings.push(format!("{shortage}; docs/large-clusters.md says how to get a larger ring"));
     }
 
     let places: Vec<&Option<String>> = plan

@@ -4,6 +4,7 @@
 //! this node: it passes partitions on, returns from `down`, leaves, and (as claimant) removes members that have left.
 //! Core decides which changes are valid. The gossip agent reports which members are up.
 
+mod batching;
 pub mod file;
 mod hinted;
 mod own;
@@ -117,7 +118,11 @@ pub struct RingManager {
     state: ClusterState,
     /// Stamp of the state in the file.
     kept: u64,
+    /// A recent state with its stamp.
+    stamped: Option<(Arc<ClusterState>, u64)>,
     keeping: bool,
+    /// Changes wait for more; see [`batching`].
+    is_batching: bool,
     /// Callbacks for the next state that is stored.
     waiting: Vec<StoreCallback>,
     /// Life and availability of each member, from the failure detector.
@@ -140,6 +145,8 @@ pub struct RingManager {
     /// there are some, or after the state has changed.
     may_pass_on: bool,
     asking_hinted: BTreeSet<NodeId>,
+    /// The last question of each member for the hints here, with its life. It is answered after the next batch.
+    hint_questions: BTreeMap<NodeId, (u64, Responder)>,
     /// The members whose report of hints waits for late copies: in which of their lives, and since when.
     delayed_reports: BTreeMap<NodeId, (u64, Moment)>,
     /// Partitions for which this node has received an ownership notice, with the life in which it was sent.
@@ -180,7 +187,9 @@ impl RingManager {
             me: None,
             state,
             kept,
+            stamped: None,
             keeping: false,
+            is_batching: false,
             waiting: Vec::new(),
             availability: BTreeMap::new(),
             completeness,
@@ -193,6 +202,7 @@ impl RingManager {
             passing_on: false,
             may_pass_on: true,
             asking_hinted: BTreeSet::new(),
+            hint_questions: BTreeMap::new(),
             delayed_reports: BTreeMap::new(),
             inherited: BTreeMap::new(),
             peers: Vec::new(),
@@ -209,11 +219,11 @@ impl RingManager {
 
     /// Stores a change if necessary, and then publishes it.
     fn settle(&mut self, ctx: &mut Context<Self>) {
-        if self.keeping {
+        if self.is_unsettled() {
             return;
         }
         self.react_to_state();
-        let stamp = self.state.stamp();
+        let stamp = self.stamp();
         if stamp == self.kept {
             self.publish();
             self.notify_waiting(Ok(()));
@@ -259,6 +269,7 @@ impl RingManager {
             match result {
                 Ok(()) => {
                     manager.kept = stamp;
+                    manager.stamped = Some((Arc::new(kept_state.clone()), stamp));
                     let newest = std::mem::replace(&mut manager.state, kept_state);
                     // Publish each stored state, even if further changes arrive faster than they can be written.
                     manager.publish();
@@ -269,7 +280,7 @@ impl RingManager {
                     if newest.cluster() != manager.state.cluster() || manager.state.merge(&newest).is_err() {
                         manager.state = newest;
                     }
-                    manager.settle(ctx);
+                    manager.settle_soon(ctx);
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot write the cluster state; stopping the node");
@@ -369,10 +380,12 @@ impl RingManager {
         self.check_own_entry();
         self.update_completeness();
         self.mark_what_was_taken(before.state());
-        let incomplete = self.update_report();
+        let stamp = self.stamp();
+        let incomplete = self.update_report(stamp);
 
         self.node.completeness.maybe_hinted.store(Arc::new(self.completeness.in_doubt(&self.state)));
-        let state = Arc::new(self.state.clone());
+        let state = self.shared_state(before.state());
+        self.stamped = Some((state.clone(), stamp));
         let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
         let view =
             RingView::new(me, state.clone(), &availability, incomplete).after_doubts(self.completeness_epoch);
@@ -418,7 +431,7 @@ impl RingManager {
     }
 
     /// Renews what this node reports about itself in the state. Returns its incomplete partitions.
-    fn update_report(&mut self) -> BTreeSet<Partition> {
+    fn update_report(&mut self, stamp: u64) -> BTreeSet<Partition> {
         let me = self.node.id;
         for partition in self.node.strays.marked() {
             if self.state.holder(partition) == Some(me) {
@@ -431,7 +444,6 @@ impl RingManager {
         let is_behind = !self.completeness.incomplete(&self.state).is_empty()
             || self.node.refills.are_open(&self.state, me)
             || self.node.entity_hooks().is_some_and(|hooks| !hooks.replicas.are_placed(&self.state));
-        let stamp = self.state.stamp();
         let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
         if self.report.seen != seen || self.report.strays != hinted {
             self.report.seen = seen;
@@ -449,9 +461,11 @@ impl RingManager {
         self.node.peers.latencies.retain(member);
         self.node.peers.command_latencies.retain(member);
 
-        if let Some(network) = self.node.network() {
-            let others = state.members().filter(|(node, _)| *node != me);
-            let peers: Vec<PeerSpec> = others
+        let others = || state.members().filter(|(node, _)| *node != me);
+        let known = self.peers.iter().map(|peer| (peer.node, &peer.name, &peer.address));
+        let is_known = others().map(|(node, it)| (node, it.name.value(), it.address.value())).eq(known);
+        if let Some(network) = self.node.network().filter(|_| !is_known) {
+            let peers: Vec<PeerSpec> = others()
                 .map(|(node, member)| PeerSpec {
                     node,
                     name: member.name.value().clone(),
@@ -464,10 +478,8 @@ impl RingManager {
             for peer in self.peers.iter().filter(gone) {
                 send_part(&self.node, &network, peer.node, state.part(Section::all()));
             }
-            if peers != self.peers {
-                self.peers.clone_from(&peers);
-                network.set_peers(peers);
-            }
+            self.peers.clone_from(&peers);
+            network.set_peers(peers);
         }
     }
 
@@ -495,7 +507,7 @@ impl RingManager {
 
     fn merge(&mut self, part: &StatePart, ctx: &mut Context<Self>) {
         match self.state.merge_part(part) {
-            Ok(true) => self.settle(ctx),
+            Ok(true) => self.settle_soon(ctx),
             Ok(false) => {}
             Err(error) => {
                 self.node.telemetry.states_refused.increment();
@@ -533,7 +545,7 @@ impl RingManager {
                 }
             }
             self.availability = availability;
-            self.settle(ctx);
+            self.settle_soon(ctx);
             if self.keeping {
                 self.publish_availability();
             }
@@ -594,7 +606,7 @@ impl Handler<Posted<RingNotice>> for RingManager {
                     let _ = agent.post(AgentMessage::AskState(ownership.holder));
                 }
             }
-            RingNotice::HintedChanged => self.settle(ctx),
+            RingNotice::HintedChanged => self.settle_soon(ctx),
             RingNotice::RolledBack => {
                 self.was_set_back(None);
                 self.settle(ctx);
@@ -611,7 +623,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
             RingMessage::Merge(part, done) => {
                 self.merge(&part, ctx);
                 if let Some(done) = done {
-                    if self.keeping {
+                    if self.is_unsettled() {
                         self.waiting.push(Box::new(move |_| {
                             let _ = done.send(());
                         }));
@@ -643,7 +655,8 @@ impl Handler<Posted<RingMessage>> for RingManager {
             }
             RingMessage::Services(services) => self.set_services(services, ctx),
             RingMessage::HintedAsked(node, generation, respond) => {
-                self.report_hinted(node, generation, respond, ctx)
+                self.hint_questions.insert(node, (generation, respond));
+                self.settle_soon(ctx);
             }
             RingMessage::HintedReply(node, round, part) => self.merge_hinted(node, round, part, ctx),
 

@@ -21,6 +21,7 @@ use ringwork_core::placement::{PlacementNode, check};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{RingView, Role};
 use ringwork_platform::post::Postbox;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -164,11 +165,16 @@ impl Administration for ClusterAdministration {
         let metadata = self.node.metadata.current();
         let said = |node| metadata.said(node);
 
+        let mut counts: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
+        for (ownership, owner) in state.ownership().iter().zip(state.target().owners()) {
+            counts.entry(ownership.holder).or_default().0 += 1;
+            counts.entry(*owner).or_default().1 += 1;
+        }
+
         let members = state
             .members()
             .map(|(node, member)| {
-                let partitions = state.held_by(node).count();
-                let pending = state.target().owners().iter().filter(|owner| **owner == node).count();
+                let (partitions, pending) = counts.get(&node).copied().unwrap_or_default();
                 MemberStatus {
                     name: member.name.value().clone(),
                     id: node.to_string(),
@@ -221,7 +227,8 @@ impl Administration for ClusterAdministration {
             .collect();
         let holders: Vec<NodeId> = state.ownership().iter().map(|ownership| ownership.holder).collect();
         let location_n = TARGET_N.min(state.locations().len()).max(1);
-        let violations = check(state.size(), &holders, &nodes, TARGET_N, location_n);
+        let violations =
+            check(state.size(), &holders, &nodes, TARGET_N.max(self.node.quorum.n_val), location_n);
 
         RingStatus {
             ring_size: state.size().count(),

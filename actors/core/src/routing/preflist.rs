@@ -92,6 +92,18 @@ pub enum Judgement {
     Moved(Ownership),
 }
 
+/// The index of each partition's holder in the sorted `nodes`; `None` if one is missing.
+fn places_of_holders(nodes: &[NodeId], state: &ClusterState) -> Option<Vec<u16>> {
+    // Numbers are compared several times as fast as arrays.
+    let numbers = Vec::from_iter(nodes.iter().map(|node| u128::from_be_bytes(node.0)));
+    let mut places = Vec::with_capacity(state.ownership().len());
+    for ownership in state.ownership() {
+        // A cluster has at most 8192 members, so an index fits into 16 bits.
+        places.push(numbers.binary_search(&u128::from_be_bytes(ownership.holder.0)).ok()? as u16);
+    }
+    Some(places)
+}
+
 impl RingView {
     /// The view of node `me`, from the cluster state, the availability of other nodes (a node that is missing there
     /// counts as down), and the node's own incomplete partitions.
@@ -101,9 +113,18 @@ impl RingView {
         availability: &BTreeMap<NodeId, Availability>,
         incomplete: BTreeSet<Partition>,
     ) -> Self {
-        let mut ids: BTreeSet<NodeId> = state.members().map(|(node, _)| node).collect();
-        ids.extend(state.ownership().iter().map(|ownership| ownership.holder));
-        ids.insert(me);
+        let mut ids = Vec::from_iter(state.members().map(|(node, _)| node));
+        if let Err(place) = ids.binary_search(&me) {
+            ids.insert(place, me);
+        }
+        let holders = places_of_holders(&ids, &state).unwrap_or_else(|| {
+            // A removed member can still hold partitions.
+            ids.extend(state.ownership().iter().map(|ownership| ownership.holder));
+            ids.sort_unstable();
+            ids.dedup();
+            places_of_holders(&ids, &state).unwrap_or_default()
+        });
+
         let nodes: Vec<ViewNode> = ids
             .into_iter()
             .map(|node| ViewNode {
@@ -117,21 +138,20 @@ impl RingView {
             })
             .collect();
 
-        let place = |id: NodeId| nodes.binary_search_by_key(&id, |n| n.node).unwrap_or_default();
-        // A cluster has at most 8192 members, so an index fits into 16 bits.
-        let holders = state.ownership().iter().map(|p| place(p.holder) as u16).collect();
-
-        let names: BTreeSet<&String> = state.reports().values().flat_map(|report| &report.services).collect();
-        let services = names
-            .into_iter()
-            .map(|name| {
-                let can = |n: &ViewNode| {
-                    n.availability != Availability::Down
-                        && state.reports().get(&n.node).is_some_and(|report| report.services.contains(name))
-                };
-                (name.clone(), nodes.iter().map(can).collect())
-            })
-            .collect();
+        let mut services: Vec<(String, Vec<bool>)> = Vec::new();
+        for (node, report) in state.reports() {
+            let place = nodes.binary_search_by_key(node, |known| known.node).ok();
+            let place = place.filter(|place| nodes[*place].availability != Availability::Down);
+            for name in &report.services {
+                let service = services.binary_search_by(|(known, _)| known.cmp(name)).unwrap_or_else(|new| {
+                    services.insert(new, (name.clone(), vec![false; nodes.len()]));
+                    new
+                });
+                if let Some(place) = place {
+                    services[service].1[place] = true;
+                }
+            }
+        }
 
         Self { me, state, nodes, holders, services, incomplete, completeness_epoch: 0 }
     }

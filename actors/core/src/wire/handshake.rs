@@ -34,13 +34,17 @@ pub const FEATURE_RELAY: u64 = 1 << 6;
 pub const FEATURE_REQUEST_IDS: u64 = 1 << 7;
 /// A feature bit: as a coordinator, the node runs an update at one replica, and reads before it returns the value.
 pub const FEATURE_SINGLE_UPDATES: u64 = 1 << 8;
+/// A feature bit: pings announce their interval, and entities know short greetings and more than 256 groups.
+#[doc(hidden)]
+pub const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS
     | FEATURE_ANY_RING_SIZE
     | FEATURE_RELAY
     | FEATURE_REQUEST_IDS
-    | FEATURE_SINGLE_UPDATES;
+    | FEATURE_SINGLE_UPDATES
+    | FEATURE_LARGE_CLUSTERS;
 /// The format version of `Hello` and `Welcome`.
 const LAYOUT: u16 = 1;
 

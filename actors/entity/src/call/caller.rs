@@ -9,8 +9,7 @@ use crate::call::topic::GroupTopics;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
-use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_MAX, VISITORS_FEATURE};
-use crate::store::rows::Address;
+use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_PER_NODE_MAX, Layout, VISITORS_FEATURE};
 use futures_util::future::BoxFuture;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::gossip::detector::Availability;
@@ -18,6 +17,7 @@ use ringwork_core::ids::NodeId;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
+use ringwork_core::wire::handshake::FEATURE_LARGE_CLUSTERS;
 use ringwork_net::{Channel, Incoming, LinkError, SendError, families};
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Permits;
@@ -25,7 +25,7 @@ use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -38,8 +38,10 @@ const DOUBT_EVERY: Duration = Duration::from_millis(100);
 /// All callers on a node share one search for each group.
 const SEARCH_EVERY: Duration = Duration::from_millis(25);
 const SEARCH_WITHIN: Duration = Duration::from_secs(3);
-/// Each so many searches ask all members, because the group may not have moved to its intended nodes yet.
+/// Each so many searches ask other members too, because the group may not have moved to its intended nodes yet.
 const WIDE_SEARCH_EVERY: u32 = 4;
+/// If there are more members, they take turns.
+const WIDE_SEARCH_NODES_MAX: usize = 8;
 /// How long a call waits for a majority to come back.
 const REFUSE_AFTER: Duration = Duration::from_secs(1);
 
@@ -57,7 +59,18 @@ struct Search {
     next_at: Moment,
     count: u32,
     /// Why there is no leader, and when that was said.
-    obstacle: Option<(String, Moment)>,
+    obstacle: Option<Box<(String, Moment)>>,
+}
+
+/// What a node keeps for each group of the cluster.
+#[derive(Default)]
+struct Slot {
+    search: Mutex<Search>,
+    topics: OnceLock<Box<GroupTopics>>,
+}
+
+fn slots(count: usize) -> Vec<Slot> {
+    (0..count).map(|_| Slot::default()).collect()
 }
 
 /// Serves a request on this node.
@@ -89,39 +102,91 @@ pub(crate) struct Caller {
     pub(crate) followers: Arc<Permits>,
     serve_here: ServeHere,
     pub(crate) spawn: Spawn,
-    searches: Vec<Mutex<Search>>,
-    topics: Vec<GroupTopics>,
+    /// The first groups can be used before the creation is known.
+    first_slots: Vec<Slot>,
+    /// The number of groups, and the slots of the further ones.
+    created: OnceLock<(usize, Vec<Slot>)>,
+    /// When the members were last told to keep a snapshot, and which.
+    pub(crate) snapshot_kept: Mutex<Option<(u64, Moment)>>,
 }
 
 impl Caller {
     pub(crate) fn new(node: Arc<NodeCore>, serve_here: ServeHere, spawn: Spawn) -> Self {
-        let topics = (0..GROUPS_MAX).map(|_| GroupTopics::default()).collect();
-        let searches = (0..GROUPS_MAX).map(|_| Mutex::default()).collect();
         Self {
             cut: NodeCut::default(),
             followers: Permits::new(node.limits.watchers_max),
             node,
             serve_here,
             spawn,
-            searches,
-            topics,
+            first_slots: slots(GROUPS_PER_NODE_MAX),
+            created: OnceLock::new(),
+            snapshot_kept: Mutex::default(),
         }
     }
 
     pub(crate) fn topics(&self, group: GroupId) -> &GroupTopics {
-        &self.topics[usize::from(group)]
+        self.slot(group).topics.get_or_init(Box::default)
+    }
+
+    fn slot(&self, group: GroupId) -> &Slot {
+        let further = || self.created.get().map_or(&[][..], |(_, slots)| slots);
+        self.first_slots
+            .get(usize::from(group))
+            .unwrap_or_else(|| &further()[usize::from(group) - GROUPS_PER_NODE_MAX])
     }
 
     pub(crate) fn new_id(&self) -> CallId {
         CallId::of(self.node.stamp_above(HybridTime::default()))
     }
 
-    pub(crate) fn group_of(&self, address: &Address) -> GroupId {
-        placement::group_of(address, self.node.ring.load().size())
+    pub(crate) fn note_creation(&self, groups: usize) {
+        let _ = self.created.set((groups, slots(groups.saturating_sub(GROUPS_PER_NODE_MAX))));
     }
 
-    pub(crate) fn groups(&self) -> std::ops::Range<GroupId> {
-        placement::groups(self.node.ring.load().size())
+    /// It may be wrong before the creation is known, so no key is looked up with it.
+    pub(crate) fn likely_layout(&self) -> Layout {
+        let size = self.node.ring.load().size();
+        self.created.get().map_or(Layout::for_nodes(size, 1), |(count, _)| Layout { size, count: *count })
+    }
+
+    /// In a large ring the number of groups depends on the creation. If that is not known, this asks for it.
+    pub(crate) fn known_layout(&self) -> Result<Layout, EntityError> {
+        let is_created = self.created.get().is_some();
+        let layout = self.likely_layout();
+        if is_created || layout.count == layout.size.count() {
+            return Ok(layout);
+        }
+
+        let request = Request::Replica { group: 0, order: Order::Status { doubts: false } };
+        match self.begin(self.node.id, request, SEARCH_WITHIN).try_recv() {
+            Ok(Err(Fault::Error(obstacle))) => Err(obstacle),
+            _ => Err(EntityError::Refused("the groups of entities are being created".to_owned())),
+        }
+    }
+
+    /// The same, but it waits for the creation.
+    pub(crate) async fn layout(&self) -> Result<Layout, EntityError> {
+        self.layout_within(WITHIN).await.map(|(layout, _)| layout)
+    }
+
+    /// Also returns the time that is left.
+    pub(crate) async fn layout_within(&self, mut left: Duration) -> Result<(Layout, Duration), EntityError> {
+        loop {
+            match self.known_layout() {
+                Err(_) if left > SEARCH_EVERY => Box::pin(sleep(SEARCH_EVERY)).await,
+                known => return known.map(|layout| (layout, left)),
+            }
+            left -= SEARCH_EVERY;
+        }
+    }
+
+    /// Whether a node is connected, and its release has [`FEATURE_LARGE_CLUSTERS`].
+    pub(crate) fn knows_large_clusters(&self, node: NodeId) -> bool {
+        node == self.node.id
+            || self
+                .node
+                .network()
+                .is_some_and(|it| it.has_feature(node, Channel::Request, FEATURE_LARGE_CLUSTERS))
     }
 
     pub(crate) fn members(&self) -> Vec<NodeId> {
@@ -237,7 +302,18 @@ impl Caller {
     }
 
     fn search(&self, group: GroupId) -> MutexGuard<'_, Search> {
-        locked(&self.searches[usize::from(group)])
+        locked(&self.slot(group).search)
+    }
+
+    fn route(&self, group: GroupId) -> Option<Route> {
+        let mut search = self.search(group);
+        // With thousands of groups, many calls are the first of their node to a group. Its first voter usually leads.
+        if search.route.is_none() && search.count == 0 && self.created.get().is_some() {
+            let first = self.likely_layout().intended(self.node.ring.load().state(), group, 1).pop();
+            let first = first.filter(|node| self.reaches(*node));
+            search.route = first.map(|leader| Route { leader, term: 0, informant: leader });
+        }
+        search.route
     }
 
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
@@ -246,7 +322,7 @@ impl Caller {
 
     /// The leader, and the node through which it is reached.
     pub(crate) fn known_route(&self, group: GroupId) -> Option<(NodeId, NodeId)> {
-        let Route { leader, informant, .. } = self.search(group).route?;
+        let Route { leader, informant, .. } = self.route(group)?;
         Some((leader, if self.reaches(leader) { leader } else { informant }))
     }
 
@@ -267,11 +343,18 @@ impl Caller {
         search.next_at = now + pause;
         search.count = search.count.wrapping_add(1);
 
-        let intended = placement::intended(self.node.ring.load().state(), group, self.node.quorum.n_val);
-        if !intended.iter().any(|node| self.reaches(*node)) {
-            search.obstacle = Some((self.without_majority(group, &intended), now));
+        let mut asked =
+            self.likely_layout().intended(self.node.ring.load().state(), group, self.node.quorum.n_val);
+        if !asked.iter().any(|node| self.reaches(*node)) {
+            search.obstacle = Some(Box::new((self.without_majority(group, &asked), now)));
         }
-        let asked = if search.count.is_multiple_of(WIDE_SEARCH_EVERY) { self.members() } else { intended };
+        if search.count.is_multiple_of(WIDE_SEARCH_EVERY) {
+            let mut others = self.members();
+            others.retain(|node| !asked.contains(node));
+            let turn = (search.count / WIDE_SEARCH_EVERY) as usize + usize::from(group);
+            let mut turns = others.chunks(WIDE_SEARCH_NODES_MAX);
+            asked.extend(turns.nth(turn % turns.len().max(1)).unwrap_or_default());
+        }
         drop(search);
 
         for node in asked {
@@ -301,7 +384,7 @@ impl Caller {
             Err(Fault::Error(error)) => error.to_string(),
             _ => return,
         };
-        search.obstacle = Some((obstacle, self.node.clock.moment()));
+        search.obstacle = Some(Box::new((obstacle, self.node.clock.moment())));
     }
 
     /// Waits for the leader's answer, unless the group gets another leader first.
@@ -360,7 +443,7 @@ impl Caller {
         let mut pause = Duration::from_millis(1);
 
         let error = loop {
-            let route = self.search(group).route;
+            let route = self.route(group);
             let answer = match route {
                 Some(route) => self.attempt(group, route, &task, begun + within).await,
                 None => Err(Fault::NotLeader),
@@ -394,7 +477,7 @@ impl Caller {
 
             let now = self.node.clock.moment();
             let is_late = now + pause >= begun + within;
-            let obstacle = self.search(group).obstacle.clone();
+            let obstacle = self.search(group).obstacle.as_deref().cloned();
             match obstacle.filter(|(_, at)| now < *at + DOUBT_AFTER && route.is_none()) {
                 Some((why, _)) if is_late || !may_be_done && now >= begun + REFUSE_AFTER => {
                     break EntityError::Refused(why);

@@ -228,7 +228,8 @@ fn send(
 ) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
         check_deadline(within)?;
-        let group = caller.group_of(&call.address);
+        let (layout, within) = caller.layout_within(within).await?;
+        let group = layout.group_of(&call.address);
         match (once, origin, &call.identity) {
             (Some((name, written)), _, Identity::Call(_)) => {
                 EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
@@ -288,7 +289,8 @@ async fn send_inner(
         Begun::Send(place) => place,
     };
 
-    let (group, within) = (caller.group_of(&call.address), deadline.saturating_sub(clock.moment()));
+    let (group, within) =
+        (caller.layout().await?.group_of(&call.address), deadline.saturating_sub(clock.moment()));
     let reply = caller.run(group, Task::of(call), within).await;
     Ok((reply.map_err(|error| origin.note_error(place, error))?, Some(place)))
 }

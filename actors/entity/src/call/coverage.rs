@@ -6,7 +6,7 @@ use crate::error::EntityError;
 use crate::store::disk::GroupId;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ pub(crate) async fn scan(
     scan: &Scan,
     within: Duration,
 ) -> Result<Vec<Blob>, EntityError> {
-    let (deadline, of_all) = (caller.node.clock.moment() + within, caller.groups().len());
+    let (layout, within) = caller.layout_within(within).await?;
+    let (deadline, of_all) = (caller.node.clock.moment() + within, layout.count);
     let (rows, cuts) =
         gather(caller, scan, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
     if !cuts.iter().any(|cut| rows.contains(cut)) {
@@ -50,7 +51,7 @@ async fn gather(
     let begun = caller.node.clock.moment();
     let elapsed = || caller.node.clock.moment().saturating_sub(begun);
     let (mut open, mut rows, mut patience) =
-        (Vec::from_iter(caller.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
+        (BTreeSet::from_iter(caller.layout().await?.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
     let mut cuts = Vec::new();
 
     loop {
@@ -70,7 +71,7 @@ async fn gather(
         while let Some(answer) = answers.next().await {
             match answer {
                 Ok((scanned, most)) => {
-                    open.retain(|group| !scanned.groups.contains(group));
+                    scanned.groups.iter().for_each(|group| _ = open.remove(group));
                     cuts.extend(scanned.rows.get(most - 1).filter(|_| most < scan.most).cloned());
                     rows.extend(scanned.rows);
                     rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });

@@ -113,6 +113,7 @@ impl Follower {
             Some(_) => None,
             None => Some((request.caller.clone(), request.call.clone()?.address, permit(&request.caller)?)),
         };
+        request.caller.layout().await?;
         let mut follower =
             Self { subscription: request.subscribe(after)?, received: VecDeque::new(), of_user };
 
@@ -135,7 +136,7 @@ impl Follower {
             self.of_user.as_ref().filter(|it| it.0.require_visitors().is_err())
         {
             let read = Read::Events { address: address.clone(), after };
-            let page = caller.read::<Events>(caller.group_of(address), read).await;
+            let page = caller.read::<Events>(caller.layout().await?.group_of(address), read).await;
             progress.last_id = match &page {
                 Ok(page) => Some(page.last_id()),
                 Err(EntityError::Behind { newest }) => Some(*newest),

@@ -1,7 +1,7 @@
 //! What nodes send each other about entities.
 
 use crate::error::EntityError;
-use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
+use crate::raft::message::{Config, Message, Position, ReplicaId};
 pub(crate) use crate::store::archive::SKIPPED_TERMS;
 use crate::store::archive::{LogPlace, Reader, Standby};
 use crate::store::disk::{GroupId, Page};
@@ -31,11 +31,18 @@ pub(crate) struct Creation {
     pub(crate) id: u64,
     /// The number of voters that a group should have.
     pub(crate) copies: usize,
-    /// The first replicas have the ids of their disks.
-    pub(crate) voters: Vec<Members>,
+    /// The first replicas have the ids of their disks. A list is encoded like a map, and takes a third of the memory.
+    pub(crate) voters: Vec<Vec<(ReplicaId, NodeId)>>,
 }
 
 impl Wire for Creation {}
+
+impl Creation {
+    /// Earlier releases would look for keys in the wrong groups.
+    pub(crate) fn has_many_groups(&self) -> bool {
+        self.voters.len() > crate::store::placement::GROUPS_PER_NODE_MAX
+    }
+}
 
 /// How many rounds a disk has synced. A disk that has fewer than another node has heard of was rolled back.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +96,10 @@ pub(crate) enum Request {
         within: Duration,
         scan: Scan,
     },
+    /// [`Greeting`], without the creation and the members.
+    GreetBriefly {
+        disk: u64,
+    },
 }
 
 /// A range of an index, or of the keys of an entity. Bounds and rows lack the prefix that all of these rows have.
@@ -111,7 +122,7 @@ pub(crate) struct Scanned {
     pub(crate) unbuilt: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) disk: u64,
     /// The most rounds that this node has heard of the asking disk.

@@ -61,7 +61,8 @@ async fn ask(
     purpose: Purpose,
 ) -> Option<Observed> {
     let task = topic.task(after, guests.iter().map(|(guest, _)| guest.clone()).collect(), purpose);
-    let observed = caller.ask::<Observed>(caller.group_of(&topic.call.address), task).await.ok();
+    let observed =
+        caller.ask::<Observed>(caller.known_layout().ok()?.group_of(&topic.call.address), task).await.ok();
 
     let allowed = observed.iter().flat_map(|it| it.allowed.iter().copied()).chain(std::iter::repeat(false));
     let denied = guests.iter().zip(allowed).filter(|(_, is_allowed)| !is_allowed);

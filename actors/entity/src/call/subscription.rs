@@ -43,8 +43,10 @@ impl Subscription {
         is_shared: bool,
         quota: Option<Arc<Quota>>,
     ) -> Result<Self, EntityError> {
-        let (group, subscriber) =
-            (caller.group_of(&call.address), Arc::new(Subscriber { quota, ..Subscriber::default() }));
+        let (group, subscriber) = (
+            caller.known_layout()?.group_of(&call.address),
+            Arc::new(Subscriber { quota, ..Subscriber::default() }),
+        );
         locked(&subscriber.inbox).guest = call.visit.take().and_then(|mut visit| visit.guests.pop());
         let name = (call.address.short_hash(), bytes::Bytes::from(codec::encode(&call)?));
 

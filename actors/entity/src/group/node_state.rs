@@ -133,6 +133,11 @@ impl NodeState {
         locked(&self.draw).bits()
     }
 
+    pub(crate) fn set_creation(&self, creation: Creation, logs: Table) {
+        self.caller.note_creation(creation.voters.len());
+        let _ = self.creation.set((creation, logs));
+    }
+
     pub(crate) fn disk(&self) -> u64 {
         locked(&self.detector).own.disk
     }

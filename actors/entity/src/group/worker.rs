@@ -19,11 +19,12 @@ use crate::store::placement;
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use futures_util::future::BoxFuture;
 use ringwork_cluster::context::entity_hooks;
-use ringwork_core::cluster::membership::TargetKey;
+use ringwork_core::cluster::membership::{ClusterState, TargetKey};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::internal::features::DISK_HEALTH;
 use ringwork_core::knobs;
+use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
@@ -107,7 +108,7 @@ pub(crate) enum Change {
     },
 }
 
-/// One group on this node, which need not have a replica of it.
+/// A group of which this node has a replica, or is to have one.
 #[derive(Default)]
 struct Group {
     intended: Vec<NodeId>,
@@ -188,6 +189,21 @@ pub(crate) struct GroupWorker {
     /// See [`placement::versions`], with the metadata that they are from.
     versions: (BTreeMap<NodeId, u64>, Weak<Metadata>),
     copies: Arc<tokio::sync::Semaphore>,
+    /// The view that the reachable members are from.
+    view: Weak<RingView>,
+}
+
+/// The nodes that should have a group, beginning with the one that should lead.
+fn intended(
+    local: &NodeState,
+    state: &ClusterState,
+    versions: &BTreeMap<NodeId, u64>,
+    id: GroupId,
+) -> Vec<NodeId> {
+    let copies = local.creation.get().map_or(0, |(creation, _)| creation.copies);
+    let mut intended = local.caller.likely_layout().intended(state, id, copies);
+    intended.sort_by_key(|node| Reverse(versions.get(node)));
+    intended
 }
 
 impl GroupWorker {
@@ -215,6 +231,7 @@ impl GroupWorker {
             is_tick_due: false,
             timer: None,
             versions: Default::default(),
+            view: Weak::new(),
             copies,
         });
         postbox
@@ -285,7 +302,7 @@ impl GroupWorker {
             Event::Damaged(group, generation) => self.note_damage(group, generation),
             Event::Open(replicas) => {
                 for (group, replica, rows) in replicas {
-                    let group = self.groups.entry(group).or_default();
+                    let group = self.hosted(group);
                     (group.replica, group.rows) = (Some(replica), rows);
                 }
             }
@@ -305,6 +322,15 @@ impl GroupWorker {
             self.postbox.post_control(Event::Round);
         }
         Ok(())
+    }
+
+    /// Adds the group if it is not here.
+    fn hosted(&mut self, id: GroupId) -> &mut Group {
+        let (local, versions) = (&self.local, &self.versions.0);
+        self.groups.entry(id).or_insert_with(|| Group {
+            intended: intended(local, local.node.ring.load().state(), versions, id),
+            ..Group::default()
+        })
     }
 
     fn tick_within(&mut self, delay: Duration, context: &mut Context<Self>) {
@@ -349,23 +375,57 @@ impl GroupWorker {
         })
     }
 
+    /// Returns whether they have changed. It looks at all members, so most rounds skip it.
+    fn refresh_reachable(&mut self, view: &Arc<RingView>) -> bool {
+        let mut reachable = Vec::from_iter(view.state().members().map(|(member, _)| member));
+        let detector = locked(&self.local.detector);
+        reachable.retain(|member| detector.trusts(*member));
+        drop(detector);
+        reachable.retain(|member| self.local.caller.reaches(*member));
+
+        self.view = Arc::downgrade(view);
+        let before = &mut self.round_input.reachable;
+        if reachable == *before {
+            return false;
+        }
+        let returned = reachable.iter().filter(|member| before.binary_search(member).is_err());
+        self.changes.extend(returned.map(|member| (Change::Reconnected(*member), None)));
+        *before = reachable;
+        true
+    }
+
+    fn place_groups(&mut self, state: &ClusterState) {
+        let NodeState { node, caller, .. } = &*self.local;
+        for id in caller.likely_layout().groups().skip(self.number).step_by(node.spawner.shard_count()) {
+            let intended = intended(&self.local, state, &self.versions.0, id);
+            if intended.contains(&node.id) || self.groups.contains_key(&id) {
+                self.groups.entry(id).or_default().intended = intended;
+            }
+        }
+    }
+
     /// Returns whether anything has changed that concerns all groups.
-    fn refresh_view(&mut self, copies: usize) -> bool {
-        let NodeState { node, caller, detector, .. } = &*self.local;
+    fn refresh_view(&mut self, local: &NodeState, groups: usize) -> bool {
+        let NodeState { node, detector, .. } = local;
         let view = node.ring.load();
         let state = view.state();
-        let (mut reachable, may_vote, disk) = {
+        let (may_vote, disk) = {
             let detector = locked(detector);
-            let members = state.members().map(|(member, _)| member);
-            (
-                Vec::from_iter(members.filter(|member| detector.trusts(*member))),
-                detector.may_vote,
-                detector.own.disk,
-            )
+            (detector.may_vote, detector.own.disk)
         };
-        reachable.retain(|member| caller.reaches(*member));
 
-        let groups = placement::groups(state.size());
+        let is_news = |(change, _): &(Change, _)| match change {
+            Change::Messages(from, _) => self.round_input.reachable.binary_search(from).is_err(),
+            _ => matches!(change, Change::Reconnected(_)),
+        };
+        let may_have_changed = self.is_tick_due
+            || may_vote != self.round_input.may_vote
+            || !std::ptr::eq(self.view.as_ptr(), &**view)
+            || self.changes.iter().any(is_news);
+        let reaches_others = may_have_changed && self.refresh_reachable(&view);
+
+        let groups_here = self.groups.len() * node.spawner.shard_count();
+        let groups = groups.min(groups_here.max(placement::GROUPS_PER_NODE_MAX));
         let fitness = match () {
             () if node.store.space().is_some_and(|space| space.is_full()) => Fitness::Full,
             () if node.storage.is_slow() => Fitness::Slow,
@@ -374,7 +434,7 @@ impl GroupWorker {
         let now = RoundInput {
             now: node.clock.moment(),
             slack: self.round_input.slack,
-            reachable,
+            reachable: std::mem::take(&mut self.round_input.reachable),
             may_vote,
             may_lead: !node.is_stopping(),
             fitness,
@@ -383,12 +443,11 @@ impl GroupWorker {
                 false => self.round_input.may_tell_fitness,
             },
             disk,
-            log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups.len()) * 1024,
+            log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups) * 1024,
             target: Some(state.target().key()),
         };
 
         let before = std::mem::replace(&mut self.round_input, now);
-        let now = &self.round_input;
 
         let mut has_other_versions = false;
         if let Some(metadata) = self.is_tick_due.then(|| node.metadata.current())
@@ -399,18 +458,15 @@ impl GroupWorker {
             self.versions = (versions, Arc::downgrade(&metadata));
         }
 
-        if before.target != now.target || has_other_versions {
-            for group in groups.skip(self.number).step_by(node.spawner.shard_count()) {
-                let mut intended = placement::intended(state, group, copies);
-                intended.sort_by_key(|node| Reverse(self.versions.0.get(node)));
-                self.groups.entry(group).or_default().intended = intended;
-            }
+        if before.target != self.round_input.target || has_other_versions {
+            self.place_groups(state);
+        }
+        if self.is_tick_due {
+            self.groups
+                .retain(|_, it| it.replica.is_some() || it.is_copying || it.intended.contains(&node.id));
         }
 
-        for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {
-            self.changes.push((Change::Reconnected(*member), None));
-        }
-
+        let now = &self.round_input;
         let has_other_fitness = before.fitness != now.fitness
             || now.fitness != Fitness::Fit && before.may_tell_fitness != now.may_tell_fitness;
         if has_other_fitness {
@@ -426,8 +482,7 @@ impl GroupWorker {
                 .for_each(|it| it.retire(self.local.random(), disk));
         }
 
-        has_other_fitness
-            || (before.target, &before.reachable, before.disk) != (now.target, &now.reachable, now.disk)
+        has_other_fitness || reaches_others || (before.target, before.disk) != (now.target, now.disk)
     }
 
     fn publish_summary(&mut self) {

@@ -229,7 +229,7 @@ async fn show_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<En
     let address = address_in(&request, &consensus).await?;
 
     if consensus.is_unused() {
-        return Ok(Json(EntityKey::unused(consensus.local.caller.group_of(&address))));
+        return Ok(Json(EntityKey::unused(consensus.local.caller.likely_layout().group_of(&address))));
     }
     keys::show(&consensus.local.caller, &address).await.map(Json).map_err(of_a_read)
 }

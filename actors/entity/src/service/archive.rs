@@ -211,8 +211,9 @@ async fn repair(
     let local = consensus(&state)?.local.clone();
     local.caller.require_archive()?;
 
+    let layout = local.caller.layout().await?;
     let group_of = |address: &Address| match local.entities.contains_key(address.entity()) {
-        true => Address::new(address.entity(), address.key().as_bytes()).map(|it| local.caller.group_of(&it)),
+        true => Address::new(address.entity(), address.key().as_bytes()).map(|it| layout.group_of(&it)),
         false => Err(EntityError::Wrong("the node's program does not have this entity".to_owned())),
     };
     for staged in staged {

@@ -115,7 +115,8 @@ async fn control(
     };
     let run = runs.iter().find(|run| run.name == name).ok_or_else(missing)?;
 
-    let is_found: bool =
-        caller.ask(caller.group_of(&address), Task::ControlRun(address, run.id, order)).await?;
+    let is_found: bool = caller
+        .ask(caller.layout().await?.group_of(&address), Task::ControlRun(address, run.id, order))
+        .await?;
     if is_found { Ok(Json(json!({}))) } else { Err(missing()) }
 }

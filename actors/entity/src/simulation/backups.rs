@@ -63,7 +63,7 @@ impl<E: crate::call::entity::Entity> Client<E> {
     async fn snapshot(&self) -> Result<Rows, EntityError> {
         let local = Consensus::of(&self.entities.caller.node).ok_or(EntityError::Unknown)?.local.clone();
         let (id, mut rows) = (backup::snapshot(&local).await?, Rows::new());
-        for group in local.caller.groups() {
+        for group in local.caller.layout().await?.groups() {
             apply(
                 &mut rows,
                 backup::read(&local.caller, &id, group, Default::default(), usize::MAX).await?.rows.0,

@@ -9,8 +9,9 @@ use ringwork_core::ring::RingSize;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// In a larger ring, neighbouring partitions share a group.
-pub(crate) const GROUPS_MAX: usize = 256;
+/// The most groups that a node is created to lead. Earlier releases know no cluster with more than this in all.
+pub(crate) const GROUPS_PER_NODE_MAX: usize = 256;
+const GROUPS_MAX: usize = 16_384;
 
 /// The feature of collections, indexes, ordered messages and repeating timers. A follower without it stores their
 /// rows, but a leader would ignore them.
@@ -41,28 +42,43 @@ pub(crate) fn versions(metadata: &Metadata) -> BTreeMap<NodeId, u64> {
     metadata.statements().keys().filter_map(of).collect()
 }
 
-pub(crate) fn groups(size: RingSize) -> Range<GroupId> {
-    0..size.count().min(GROUPS_MAX) as GroupId
+/// How a ring is divided into groups. If there are fewer groups than partitions, neighbours share one.
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    pub(crate) size: RingSize,
+    pub(crate) count: usize,
 }
 
-pub(crate) fn group_of(address: &Address, size: RingSize) -> GroupId {
-    (usize::from(size.partition_of(&address.hash()).0) * groups(size).len() / size.count()) as GroupId
-}
-
-/// The first distinct owners in the ring's target, from the group's first partition on.
-pub(crate) fn intended(state: &ClusterState, group: GroupId, copies: usize) -> Vec<NodeId> {
-    let owners = state.target().owners();
-    let first = (usize::from(group) * owners.len()).div_ceil(groups(state.size()).len());
-    let copies = copies.min(state.members().count());
-
-    let mut nodes = Vec::new();
-    for owner in owners.iter().cycle().skip(first).take(owners.len()) {
-        if nodes.len() == copies {
-            break;
-        }
-        if !nodes.contains(owner) {
-            nodes.push(*owner);
-        }
+impl Layout {
+    /// What a cluster with so many nodes creates. It never changes afterwards.
+    pub(crate) fn for_nodes(size: RingSize, nodes: usize) -> Self {
+        Self { size, count: size.count().min(GROUPS_PER_NODE_MAX * nodes.max(1)).min(GROUPS_MAX) }
     }
-    nodes
+
+    pub(crate) fn groups(self) -> Range<GroupId> {
+        0..self.count as GroupId
+    }
+
+    pub(crate) fn group_of(self, address: &Address) -> GroupId {
+        (usize::from(self.size.partition_of(&address.hash()).0) * self.count / self.size.count()) as GroupId
+    }
+
+    /// The first distinct owners in the ring's target, from the group's first partition on.
+    pub(crate) fn intended(self, state: &ClusterState, group: GroupId, copies: usize) -> Vec<NodeId> {
+        let owners = state.target().owners();
+        let first = (usize::from(group) * owners.len()).div_ceil(self.count);
+        let (before, behind) = owners.split_at(first % owners.len());
+        let copies = state.members().take(copies).count();
+
+        let mut nodes = Vec::new();
+        for owner in behind.iter().chain(before) {
+            if nodes.len() == copies {
+                break;
+            }
+            if !nodes.contains(owner) {
+                nodes.push(*owner);
+            }
+        }
+        nodes
+    }
 }

@@ -9,6 +9,7 @@ use ringwork_cluster::context::node_core::{Ending, NodeCore, RingNotice};
 use ringwork_core::cluster::uptime::{Retention, Uptime};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::scale::{FAN_OUT_MAX, successors};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Kind, codec};
 use ringwork_net::{Channel, families};
@@ -64,6 +65,14 @@ fn sees_majority(node: &NodeCore) -> bool {
     2 * seen.iter().filter(|seen| **seen).count() + usize::from(seen.first() == Some(&true)) > seen.len()
 }
 
+/// The members that hear of each commit. One of them is enough to show a rollback.
+fn witnesses(node: &NodeCore) -> Vec<NodeId> {
+    let Some(network) = node.network() else { return Vec::new() };
+    let members = Vec::from_iter(node.ring.load().state().members().map(|(id, _)| id));
+    let connected = successors(&members, node.id).filter(|id| network.is_connected(*id, Channel::Control));
+    connected.take(FAN_OUT_MAX).collect()
+}
+
 impl OldDataCheck {
     /// Reads the file. Without one, the node's data counts as current.
     pub(super) fn open(
@@ -115,11 +124,7 @@ impl OldDataCheck {
 
             let commit = node.storage.last_acknowledged();
             if std::mem::replace(&mut told, commit) != commit || is_due {
-                let view = node.ring.load();
-                view.state()
-                    .members()
-                    .filter(|(id, _)| *id != node.id)
-                    .for_each(|(id, _)| self.tell(&node, id, Channel::Control));
+                witnesses(&node).into_iter().for_each(|id| self.tell(&node, id, Channel::Control));
             }
 
             let pause = node.ticker.until_next(TELL_EVERY);

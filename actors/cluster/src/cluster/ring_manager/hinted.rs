@@ -10,28 +10,31 @@ use ringwork_core::wire::codec;
 use ringwork_net::{Responder, families};
 
 impl RingManager {
+    pub(super) fn answer_hint_questions(&mut self) {
+        for (node, (generation, respond)) in std::mem::take(&mut self.hint_questions) {
+            self.report_hinted(node, generation, respond);
+        }
+    }
+
     /// Tells a member which hinted partitions this node has, once no further ones can arise for it.
-    pub(super) fn report_hinted(
-        &mut self,
-        node: NodeId,
-        generation: u64,
-        respond: Responder,
-        ctx: &mut Context<Self>,
-    ) {
-        self.settle(ctx);
+    fn report_hinted(&mut self, node: NodeId, generation: u64, respond: Responder) {
         // Requests must also see the member as up, because only then this node is no longer a fallback for it.
         let published = self.node.ring.load().availability(node) == Availability::Up;
         let seen = self.availability.get(&node).is_some_and(|(known, _)| *known >= generation);
         let asked = self.asks_for_all_its_services(node, generation);
-        let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
+        let settled = published && !self.is_unsettled() && self.report.strays == self.node.strays.marked();
         let is_final = settled && asked && seen && self.is_up(node);
         if !asked || !self.is_up(node) {
             self.delayed_reports.remove(&node);
         }
 
         let part = (is_final && !self.waits_for_late_copies(node, generation)).then(|| {
-            let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));
-            self.node.ring.load().state().part(sections)
+            let state = self.node.ring.load().state().clone();
+            if self.is_large() {
+                // The member asks all others, too, and would get every report from each of them.
+                return state.part_with_report_of(self.node.id);
+            }
+            state.part(Section::all().filter(|section| matches!(section, Section::Reports(_))))
         });
         let _ = respond.reply(families::VERSION, |out| codec::encode_into(&part, out));
     }
@@ -66,7 +69,7 @@ impl RingManager {
                     tracing::warn!(%error, "a member sent invalid hinted partitions; asking it again")
                 }
             }
-            self.settle(ctx);
+            self.settle_soon(ctx);
         }
     }
 }

@@ -29,7 +29,7 @@ impl RingManager {
     /// Passes on empty partitions that have a new owner at once. The others wait for a transfer.
     pub(super) fn pass_on_what_is_empty(&mut self) {
         // Act only on a state that is stored.
-        if self.passing_on || self.keeping || !self.may_pass_on || self.node.is_stopping() {
+        if self.passing_on || self.is_unsettled() || !self.may_pass_on || self.node.is_stopping() {
             return;
         }
         let generations = self.node.generations.clone();

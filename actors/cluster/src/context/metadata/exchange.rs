@@ -11,6 +11,7 @@ use ringwork_core::cluster::metadata::{MetadataDigest, MetadataPart, MetadataSec
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::gossip::spread::Shared;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::scale;
 use ringwork_core::wire::{Wire, codec};
 use ringwork_net::Channel;
 use ringwork_net::awaited::LOOK_INTERVAL;
@@ -27,6 +28,9 @@ const MAJORITY_WITHIN: Duration = Duration::from_secs(3);
 const ALL_WITHIN: Duration = Duration::from_millis(500);
 /// The most messages to one member. One message has room for a part of large metadata only.
 const ROUNDS_MAX: usize = 4;
+
+/// The members of a large cluster that a starting node asks. One is enough to confirm its metadata.
+const CONFIRMING_MAX: usize = 3;
 
 /// For which members an exchange waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,6 +108,20 @@ pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, (
             }
         }
     })
+}
+
+/// Exchanges metadata with enough members to confirm it. Gossip asks the others.
+pub(crate) async fn for_confirmation(node: &NodeCore) {
+    let view = node.ring.load_full();
+    if !scale::is_large(view.state().members().count()) {
+        return with_members(node, Awaited::All).await;
+    }
+
+    let admitted = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+    let admitted = Vec::from_iter(admitted.map(|(id, _)| id));
+    let up = scale::successors(&admitted, node.id).filter(|id| view.availability(*id) == Availability::Up);
+    let pending = FuturesUnordered::from_iter(up.take(CONFIRMING_MAX).map(|id| with_member(node, id)));
+    let _ = tokio::time::timeout(MAJORITY_WITHIN, pending.count()).await;
 }
 
 /// `None` if the member has not answered.

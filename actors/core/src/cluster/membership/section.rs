@@ -13,6 +13,8 @@ use crate::ring::RingSize;
 use crate::wire::codec;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest as _, Sha1};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The number of pieces into which members, reports and ownership are each divided.
 pub const PIECES: usize = 16;
@@ -64,6 +66,16 @@ pub(crate) fn piece_of(node: NodeId) -> usize {
     usize::from(node.0[15]) % PIECES
 }
 
+/// For each piece, whether its entries may differ.
+fn changed_pieces<T: PartialEq>(ours: &BTreeMap<NodeId, T>, theirs: &BTreeMap<NodeId, T>) -> [bool; PIECES] {
+    let mut changed = [ours.len() != theirs.len(); PIECES];
+    for ((one, _), (other, _)) in ours.iter().zip(theirs).filter(|(one, other)| one != other) {
+        changed[piece_of(*one)] = true;
+        changed[piece_of(*other)] = true;
+    }
+    changed
+}
+
 /// The content of one section.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SectionContent {
@@ -80,7 +92,7 @@ pub enum SectionContent {
 }
 
 /// Like [`SectionContent`], but borrowed. It encodes to the same bytes, so a digest can be computed without a copy.
-#[derive(Serialize)]
+#[derive(PartialEq, Serialize)]
 enum SectionRef<'a> {
     Target(&'a Target),
     Staging(&'a Staging),
@@ -159,6 +171,41 @@ impl ClusterState {
     /// The digests of all sections, by number.
     pub fn digests(&self) -> Vec<u64> {
         Section::all().map(|section| self.section_digest(section)).collect()
+    }
+
+    /// The same, given the `digests` of an `earlier` state. Only sections that have changed are hashed.
+    #[doc(hidden)]
+    pub fn digests_after(&self, earlier: &Self, digests: &[u64]) -> Vec<u64> {
+        let members = changed_pieces(&self.members, &earlier.members);
+        let reports = changed_pieces(&self.reports, &earlier.reports);
+        let has_changed = |section| match section {
+            Section::Members(piece) => members[piece],
+            Section::Reports(piece) => reports[piece],
+            Section::Target => self.target.key() != earlier.target.key(),
+            Section::Possession(_) if Arc::ptr_eq(&self.ownership, &earlier.ownership) => false,
+            Section::Staging | Section::Possession(_) => {
+                self.section_ref(section) != earlier.section_ref(section)
+            }
+        };
+        let digest = |(section, known): (_, &u64)| {
+            if has_changed(section) { self.section_digest(section) } else { *known }
+        };
+        Section::all().zip(digests).map(digest).collect()
+    }
+
+    /// Whether the [stamps](Self::stamp) are equal. It is much cheaper than computing one.
+    #[doc(hidden)]
+    pub fn has_stamp_of(&self, other: &Self) -> bool {
+        self.target.key() == other.target.key()
+            && (Arc::ptr_eq(&self.ownership, &other.ownership) || self.ownership == other.ownership)
+            && self.staging == other.staging
+            && self.members == other.members
+    }
+
+    /// The section with the report of a node.
+    #[doc(hidden)]
+    pub fn part_with_report_of(&self, node: NodeId) -> StatePart {
+        self.part([Section::Reports(piece_of(node))])
     }
 
     /// Some sections, to be sent.

@@ -92,7 +92,7 @@ impl Metadata {
     /// The features that all of `members` have published. A member without a statement, or with one in an unknown
     /// format, has no features. For an empty list the result is empty.
     pub fn features_of_all(&self, members: &[NodeId]) -> BTreeSet<String> {
-        let mut all = members.iter().map(|member| self.said(*member).map(|said| said.features));
+        let mut all = self.distinct_statements(members).map(|said| said.map(|said| said.features));
         let first = all.next().flatten().unwrap_or_default();
         all.fold(first, |common, said| &common & &said.unwrap_or_default())
     }

@@ -77,7 +77,7 @@ impl Metadata {
 
     /// Marks entries as ready that all of `members` have. Returns whether anything changed.
     pub fn note_ready(&mut self, members: &[NodeId]) -> bool {
-        let statements: Vec<_> = members.iter().map(|member| self.said(*member)).collect();
+        let statements: Vec<_> = self.distinct_statements(members).collect();
         let have_all = |entry_hash: u64| {
             statements.iter().all(|said| said.as_ref().is_some_and(|said| said.having.contains(&entry_hash)))
         };

@@ -66,6 +66,11 @@ impl Statement {
         is_valid.then_some(said)
     }
 
+    /// What [`Self::said`] depends on.
+    pub(super) fn content(&self) -> Option<&[u8]> {
+        (self.layout == LAYOUT).then_some(&self.body[..])
+    }
+
     /// The approximate size.
     pub fn bytes(&self) -> usize {
         self.body.len() + 32

@@ -190,6 +190,18 @@ impl Metadata {
         self.statements.get(&node).and_then(Statement::said)
     }
 
+    /// What these members have said, without repeats. Most say the same, and that is decoded once.
+    pub(super) fn distinct_statements(
+        &self,
+        members: &[NodeId],
+    ) -> impl Iterator<Item = Option<StatementBody>> {
+        let mut seen = std::collections::BTreeSet::new();
+        let statements = members.iter().map(|member| self.statements.get(member));
+        statements
+            .filter(move |it| seen.insert(it.map(Statement::content)))
+            .map(|it| it.and_then(Statement::said))
+    }
+
     /// The statements of all nodes.
     pub fn statements(&self) -> &BTreeMap<NodeId, Statement> {
         &self.statements

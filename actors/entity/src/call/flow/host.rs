@@ -118,7 +118,7 @@ impl Host for NodeHost {
         Box::pin(async move {
             let Action { service, key, name, body, .. } = call.action.clone();
             let address = Address::new(&service, &key)?;
-            let (places, group) = (self.places_at(&address), self.caller.group_of(&address));
+            let (places, group) = (self.places_at(&address), self.caller.layout().await?.group_of(&address));
             let _place = timeout(WITHIN, places.acquire()).await.map_err(|_| EntityError::overloaded())?;
 
             let own_run = (address == self.address).then_some(self.run);

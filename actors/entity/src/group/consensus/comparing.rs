@@ -59,7 +59,7 @@ impl Consensus {
 
         while !local.node.is_stopping() {
             sleep(interval.min(LOOK_EVERY)).await;
-            for group in local.caller.groups() {
+            for group in local.caller.likely_layout().groups() {
                 let due_at = locked(&local.compared_at).get(&group).map_or(first_at, |at| *at + interval);
                 let is_due = local.node.clock.moment() >= due_at || locked(&local.differing).contains(&group);
                 if is_due && local.node.metadata.is_active(DISK_HEALTH) {

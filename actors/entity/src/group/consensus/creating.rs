@@ -13,14 +13,15 @@ use crate::error::EntityError;
 use crate::group::worker::{Event, Stored};
 use crate::mutant::{Mutant, planted};
 use crate::raft::Replica;
-use crate::raft::message::Record;
+use crate::raft::message::{Members, Record};
 use crate::store::disk::{Table, logs_id, progress_key, record_key, rows_id};
-use crate::store::placement;
+use crate::store::placement::Layout;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ringwork_cluster::context::entity_hooks;
 use ringwork_core::cluster::membership::{Before, ClusterState, Status, TargetKey};
 use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::internal::scale;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
@@ -61,15 +62,19 @@ impl Consensus {
         let mut creating = locked(&self.creating);
         creating.is_asking &= !is_creating || from == node.id;
 
-        let detector = locked(&self.local.detector);
         Greeting {
-            disk: detector.own.disk,
-            your_rounds: detector.heard.get(&disk).copied().unwrap_or_default(),
             creation: self.local.creation.get().map(|(creation, _)| creation.clone()),
             members: admitted(node.ring.load().state()),
             is_storing: creating.is_storing,
             may_change_cluster: entity_hooks::may_change_cluster(node),
+            ..self.brief_greeting(disk)
         }
+    }
+
+    pub(super) fn brief_greeting(&self, disk: u64) -> Greeting {
+        let detector = locked(&self.local.detector);
+        let your_rounds = detector.heard.get(&disk).copied().unwrap_or_default();
+        Greeting { disk: detector.own.disk, your_rounds, ..Greeting::default() }
     }
 
     /// Why the groups have not been created, if that lasts.
@@ -170,15 +175,12 @@ impl Consensus {
     async fn ask(
         &self,
         members: &[NodeId],
-        is_creating: bool,
+        request: impl Fn(NodeId) -> Request,
         at_start: Progress,
     ) -> Result<BTreeMap<NodeId, Greeting>, Failure> {
         let local = &self.local;
         let ask = async |member: &NodeId| {
-            let greeting = local
-                .caller
-                .ask_node(*member, Request::Greet { disk: at_start.disk, is_creating }, GREET_WITHIN)
-                .await;
+            let greeting = local.caller.ask_node(*member, request(*member), GREET_WITHIN).await;
             Some((*member, greeting.ok()?))
         };
         let greetings: BTreeMap<_, Greeting> =
@@ -228,7 +230,11 @@ impl Consensus {
     async fn greet(&self, at_start: Progress) -> Result<bool, Failure> {
         let mut strangers = self.local.caller.members();
         strangers.retain(|member| !locked(&self.local.detector).greeted.contains(member));
-        Ok(self.ask(&strangers, false, at_start).await?.len() == strangers.len())
+        let request = |member| match self.local.caller.knows_large_clusters(member) {
+            true => Request::GreetBriefly { disk: at_start.disk },
+            false => Request::Greet { disk: at_start.disk, is_creating: false },
+        };
+        Ok(self.ask(&strangers, request, at_start).await?.len() == strangers.len())
     }
 
     async fn create(self: &Arc<Self>, state: &ClusterState, at_start: Progress) -> Result<(), Failure> {
@@ -236,9 +242,19 @@ impl Consensus {
         let members = admitted(state);
         let is_claimant = state.claimant() == Some(node.id);
         locked(&self.creating).is_asking = is_claimant;
-        let mut greetings = self.ask(&members, is_claimant, at_start).await?;
 
-        let obstacle = members.iter().find_map(|member| {
+        // The other nodes only fetch the creation, or find out what it waits for.
+        let mut asked = members.clone();
+        if !is_claimant && scale::is_large(members.len()) {
+            let any = members[self.local.random() as usize % members.len()];
+            let is_well =
+                |member| self.local.caller.reaches(member) && locked(&self.local.detector).trusts(member);
+            asked.retain(|member| *member == any || !is_well(*member));
+        }
+        let request = |_| Request::Greet { disk: at_start.disk, is_creating: is_claimant };
+        let mut greetings = self.ask(&asked, request, at_start).await?;
+
+        let obstacle = asked.iter().find_map(|member| {
             let why = match greetings.get(member) {
                 None => "does not answer, or its program has no entities",
                 Some(greeting) if greeting.members != members => "knows other members",
@@ -253,7 +269,7 @@ impl Consensus {
             let mut creating = locked(&self.creating);
             let is_unchanged = node.ring.load().state().target().key() == state.target().key();
             let may_create = std::mem::take(&mut creating.is_asking) && obstacle.is_none() && is_unchanged;
-            let creation = known.or_else(|| self.plan(state, &greetings).filter(|_| may_create));
+            let creation = known.or_else(|| may_create.then(|| self.plan(state, &greetings))?);
 
             let is_under_way = creation.is_some() || greetings.values().any(|greeting| greeting.is_storing);
             let since = creating.obstacle.as_ref().map_or(node.clock.moment(), |(.., since)| *since);
@@ -272,16 +288,19 @@ impl Consensus {
 
         tracing::info!(groups = creation.voters.len(), here = replicas.len(), "the groups of entities exist");
         hand_over(self.workers(), replicas);
-        let _ = self.local.creation.set((creation, logs));
+        self.local.set_creation(creation, logs);
         self.tell_workers(|| Event::Tick);
         Ok(())
     }
 
     fn plan(&self, state: &ClusterState, greetings: &BTreeMap<NodeId, Greeting>) -> Option<Creation> {
         let copies = self.local.node.quorum.n_val;
+        let are_all_new = greetings.keys().all(|node| self.local.caller.knows_large_clusters(*node));
+        let layout = Layout::for_nodes(state.size(), if are_all_new { greetings.len() } else { 1 });
+
         let voter = |node| Some((greetings.get(&node)?.disk, node));
-        let voters = |group| placement::intended(state, group, copies).into_iter().map(voter).collect();
-        let voters = placement::groups(state.size()).map(voters).collect::<Option<_>>()?;
+        let voters = |group| layout.intended(state, group, copies).into_iter().map(voter).collect();
+        let voters = layout.groups().map(voters).collect::<Option<_>>()?;
         Some(Creation { id: self.local.random(), copies, voters })
     }
 
@@ -294,10 +313,12 @@ impl Consensus {
         let mut writes = creation_writes(&*node.store, &logs, creation)?;
         writes.extend(disk_writes(&*node.store, Some(&logs), disk)?);
         let mut replicas = Vec::new();
-        for (group, voters) in (0..).zip(&creation.voters).filter(|(_, voters)| voters.contains_key(&disk)) {
+        for (group, voters) in
+            (0..).zip(&creation.voters).filter(|(_, voters)| voters.iter().any(|(id, _)| *id == disk))
+        {
             let generation = Generation(self.local.random() as u32);
             let rows = Table::open(&*node.store, &rows_id(group, generation))?;
-            let record = Record::first(disk, disk, voters.clone(), generation);
+            let record = Record::first(disk, disk, Members::from_iter(voters.clone()), generation);
             writes.push(logs.put(record_key(group), &record)?);
             replicas.push((group, Replica::open(record, [], self.local.random()), Some(rows)));
         }

@@ -3,7 +3,7 @@
 use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
 use crate::call::method::{HIDDEN, Kind};
-use crate::call::protocol::{Identity, Lags, ReplyTo, encode_with_cut, split_cut};
+use crate::call::protocol::{Answer, Identity, Lags, ReplyTo, encode_with_cut, split_cut};
 use crate::error::EntityError;
 use crate::group::leader;
 use crate::group::leader::Background;
@@ -11,7 +11,6 @@ use crate::group::node_state::Summary;
 use crate::group::operate::{backup, outbox};
 use crate::group::worker::{Change, Event};
 use crate::store::disk::logs_id;
-use crate::store::placement;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -21,9 +20,11 @@ use ringwork_cluster::context::entity_hooks::{
 };
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::scale;
 use ringwork_core::module::outbox::{Delivery, Job};
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::wire::codec;
+use ringwork_core::wire::handshake::FEATURE_LARGE_CLUSTERS;
 use ringwork_net::{Responder, families};
 use ringwork_platform::locks::locked;
 use ringwork_platform::metrics::Metrics;
@@ -87,6 +88,11 @@ impl Messages for Consensus {
     fn serve(self: Arc<Self>, from: NodeId, body: Bytes, respond: Option<Responder>) {
         let served = match respond {
             None => codec::decode(&body).map(|frame| self.receive(from, frame)),
+            Some(respond) if self.has_many_groups() && !respond.has_feature(FEATURE_LARGE_CLUSTERS) => {
+                let why = "this cluster has more than 256 groups of entities, which needs a newer release of ringwork";
+                let answer: Answer = Err(EntityError::Refused(why.to_owned()).into());
+                return drop(respond.reply(families::VERSION, |out| codec::encode_into(&answer, out)));
+            }
             Some(respond) => {
                 let ((cut, request), own_cut) = (split_cut(&body), self.local.caller.cut.clone());
                 codec::decode(request).map(|request| {
@@ -137,18 +143,25 @@ impl Replicas for Consensus {
 
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
         let (creation, _) = self.local.creation.get()?;
+        let layout = self.local.caller.likely_layout();
         let loses_majority = |group: &_| {
-            let voters = placement::intended(state, *group, creation.copies);
+            let voters = layout.intended(state, *group, creation.copies);
             2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
         };
-        let groups = Vec::from_iter(placement::groups(state.size()).filter(loses_majority));
+        let groups = Vec::from_iter(layout.groups().filter(loses_majority));
         let of_groups = (!groups.is_empty()).then(|| {
             format!("the groups {groups:?} of entities lose their majority for good; 'entities recover' restarts them")
         });
 
         let staying = state.members().map(|(node, _)| node).filter(|node| !lost.contains(node));
-        let of_features = self.local.caller.outdated(staying.collect()).map(lack_of_features);
-        of_groups.into_iter().chain(of_features).reduce(|first, second| format!("{first}. Also, {second}"))
+        let staying = Vec::from_iter(staying);
+        let of_count = self.too_few_groups(staying.len());
+        let of_features = self.local.caller.outdated(staying).map(lack_of_features);
+        of_groups
+            .into_iter()
+            .chain(of_features)
+            .chain(of_count)
+            .reduce(|first, second| format!("{first}. Also, {second}"))
     }
 }
 
@@ -228,8 +241,9 @@ impl Health for Consensus {
         let found = found.map(|(is_problem, count, what)| {
             (is_problem, format!("{} {what}", counted(count, "group has", "groups have")))
         });
-        let obstacles =
-            self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
+        let state = self.local.node.ring.load().state().clone();
+        let is_claimant = state.claimant() == Some(self.local.node.id);
+        let obstacles = self.obstacle(&state).into_iter().chain(self.unconfirmed_copy());
         let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
@@ -241,6 +255,7 @@ impl Health for Consensus {
                     .chain(self.unusable_state())
                     .chain(self.stuck_runs())
                     .chain(self.lagging())
+                    .chain(self.too_few_groups(state.members().count()).filter(|_| is_claimant))
                     .map(|why| (false, why)),
             )
             .collect()
@@ -348,6 +363,18 @@ impl Consensus {
         self.local.submit(logs, writes, true, || {})?;
         node.storage.barrier(true).await?;
         Ok(true)
+    }
+
+    fn has_many_groups(&self) -> bool {
+        self.local.creation.get().is_some_and(|(creation, _)| creation.has_many_groups())
+    }
+
+    /// With a group for each partition, the warning about the ring says it all.
+    fn too_few_groups(&self, nodes: usize) -> Option<String> {
+        let layout = Some(self.local.caller.likely_layout())
+            .filter(|it| self.exist() && it.count < it.size.count())?;
+        let shortage = scale::shortage(layout.count, "groups of entities", nodes)?;
+        Some(format!("{shortage}; docs/large-clusters.md says how to get more"))
     }
 
     fn stuck_build(&self) -> Option<String> {

@@ -20,8 +20,10 @@ use ringwork_cluster::backup;
 use ringwork_cluster::context::entity_hooks::{EntityBuilder, EntityHooks, GroupsStart};
 use ringwork_core::internal::Draw;
 use ringwork_core::module::store::{KeyRange, KeyspaceId, Store, StoreError, Write};
+use ringwork_core::wire::Wire;
 use ringwork_platform::locks::locked;
 use ringwork_store::groups::is_of_groups;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex, Weak};
@@ -125,8 +127,25 @@ pub(super) fn creation_writes(
     logs: &Table,
     creation: &Creation,
 ) -> Result<Vec<Write>, Failure> {
-    let copy = Table::open(store, &KeyspaceId::Node)?.put(Bytes::from_static(CREATION_KEY), creation)?;
-    Ok(vec![logs.put(Bytes::from_static(CREATION), creation)?, copy])
+    let put = |table: &Table, key| match creation.has_many_groups() {
+        true => table.put(Bytes::from_static(key), &ManyGroups(creation.clone())),
+        false => table.put(Bytes::from_static(key), creation),
+    };
+    Ok(vec![put(logs, CREATION)?, put(&Table::open(store, &KeyspaceId::Node)?, CREATION_KEY)?])
+}
+
+/// Its version keeps earlier releases from starting.
+#[derive(Serialize, Deserialize)]
+struct ManyGroups(Creation);
+
+impl Wire for ManyGroups {
+    const VERSION: u16 = 2;
+}
+
+fn read_creation(table: &Table, key: &[u8]) -> Result<Option<Creation>, StoreError> {
+    table
+        .read(key)
+        .or_else(|error| Ok(table.read(key).map_err(|_| error)?.map(|ManyGroups(creation)| creation)))
 }
 
 /// Returns `None` for damage. Other errors, such as a row of a later release, stop the start.
@@ -143,11 +162,11 @@ fn load(local: &NodeState, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, 
     let mut unused = BTreeSet::from_iter(store.keyspaces()?.into_iter().filter(is_of_groups));
     let logs = unused.contains(&logs_id()).then(|| Table::open(store, &logs_id())).transpose()?;
 
-    let mut creation = own.read::<Creation>(CREATION_KEY)?;
+    let mut creation = read_creation(&own, CREATION_KEY)?;
     let mut disk = own.read::<u64>(DISK_KEY)?;
     let mut is_creation_lost = false;
     if let Some(logs) = &logs {
-        let in_logs = unless_damaged(logs.read(CREATION))?;
+        let in_logs = unless_damaged(read_creation(logs, CREATION))?;
         is_creation_lost = in_logs.is_none() && creation.is_none();
         creation = in_logs.flatten().or(creation);
         disk = disk.or(unless_damaged(logs.read(DISK))?.flatten());
@@ -184,7 +203,7 @@ fn load(local: &NodeState, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, 
         if !removals.is_empty() {
             store.commit(&mut removals)?;
         }
-        let _ = local.creation.set((creation, logs));
+        local.set_creation(creation, logs);
     } else if kept.is_none() {
         store.commit(&mut disk_writes(store, None, disk)?)?;
         store.sync()?;
@@ -297,7 +316,7 @@ fn stray_entries(logs: &Table, replicas: &[Stored]) -> Result<Vec<Write>, StoreE
 
 fn load_progress(local: &NodeState, logs: &Table, creation: &Creation) -> Result<(), Failure> {
     let mut detector = locked(&local.detector);
-    detector.heard.extend(creation.voters.iter().flat_map(|voters| voters.keys()).map(|disk| (*disk, 0)));
+    detector.heard.extend(creation.voters.iter().flatten().map(|(disk, _)| (*disk, 0)));
     for (key, value) in
         unless_damaged(logs.page(&KeyRange::prefix(PROGRESS), usize::MAX))?.unwrap_or_default().rows
     {

@@ -170,7 +170,7 @@ impl Jobs {
 /// Delivers a message to an entity.
 pub(crate) async fn deliver(caller: &Arc<Caller>, action: Action, identity: Identity) -> Result<(), String> {
     let address = Address::new(&action.service, &action.key).map_err(|error| error.to_string())?;
-    let group = caller.group_of(&address);
+    let group = caller.layout().await.map_err(|error| error.to_string())?.group_of(&address);
     let call = Call::new(address, action.name, action.body, identity);
     caller.run(group, Task::Call(call), ATTEMPT_WITHIN).await.map(drop).map_err(|error| error.to_string())
 }

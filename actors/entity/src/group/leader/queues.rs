@@ -59,7 +59,7 @@ pub(super) async fn deliver_batch(
 ) -> Result<Delivered, EntityError> {
     let had_no_answer = head.error().is_some_and(|why| why == EntityError::Unknown.to_string());
     let within = if had_no_answer || head.attempts() > 0 { LONG_ATTEMPT_WITHIN } else { ATTEMPT_WITHIN };
-    let group = caller.group_of(&calls[0].address);
+    let group = caller.layout().await?.group_of(&calls[0].address);
     Ok(codec::decode(&caller.run(group, Task::Messages(calls), within).await?)?)
 }
 

@@ -38,7 +38,10 @@ async fn ask_all<T: DeserializeOwned>(
     caller: &Arc<Caller>,
     task: impl Fn(usize) -> ArchiveTask,
 ) -> Result<Vec<T>, EntityError> {
-    try_join_all(caller.groups().map(|group| caller.ask(group, task(group.into()).into_task()))).await
+    try_join_all(
+        caller.layout().await?.groups().map(|group| caller.ask(group, task(group.into()).into_task())),
+    )
+    .await
 }
 
 async fn read(
@@ -94,7 +97,7 @@ impl ArchiveCursor {
                 cut: 0,
             }));
         }
-        if self.places.len() != caller.groups().len() {
+        if self.places.len() != caller.layout().await?.groups().len() {
             return Err(EntityError::Conflict);
         }
         if self.goal.is_none() {
@@ -103,8 +106,7 @@ impl ArchiveCursor {
         let Some((cut, indexes)) = self.goal.clone() else { return Ok((self, Vec::new())) };
 
         let is_behind = |place: &LogPlace, index: &u64| place.index != *index;
-        let unread = caller
-            .groups()
+        let unread = (0..)
             .zip(self.places.clone())
             .zip(&indexes)
             .filter(|((_, place), index)| is_behind(place, index));

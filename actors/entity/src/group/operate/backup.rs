@@ -6,21 +6,27 @@ use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{self, GroupId};
 use crate::store::item::Item;
+use crate::store::placement::Layout;
 use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT, is_backed_up};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use ringwork_cluster::backup::{Page, rows};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
+use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The snapshot of a node that has no groups.
 pub(crate) const EMPTY: &str = "empty";
+/// How often all members are told that a snapshot is still being read.
+const KEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Waits for all groups, also if one fails.
 pub(crate) async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
-    let results = join_all(caller.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
+    let results =
+        join_all(caller.layout().await?.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
     results.into_iter().collect()
 }
 
@@ -42,7 +48,7 @@ pub(crate) async fn read(
     bytes: usize,
 ) -> Result<Page, EntityError> {
     let mut page = Page::default();
-    if snapshot == EMPTY || !caller.groups().contains(&group) {
+    if snapshot == EMPTY || !caller.layout().await?.groups().contains(&group) {
         return Ok(page);
     }
     let gone = || {
@@ -50,9 +56,13 @@ pub(crate) async fn read(
     };
     let id = snapshot.parse().map_err(|_| gone())?;
     let members = caller.members();
-    members
-        .iter()
-        .for_each(|node| caller.send(*node, Request::KeepSnapshot { id }, WITHIN, ReplyTo::default()));
+    let now = caller.node.clock.moment();
+    if locked(&caller.snapshot_kept).is_none_or(|(kept, at)| kept != id || now > at + KEEP_EVERY) {
+        *locked(&caller.snapshot_kept) = Some((id, now));
+        members
+            .iter()
+            .for_each(|node| caller.send(*node, Request::KeepSnapshot { id }, WITHIN, ReplyTo::default()));
+    }
 
     for node in caller.known_leader(group).into_iter().chain(members) {
         let request = Request::ReadSnapshot { id, group, from: Blob(from.clone()), bytes };
@@ -91,21 +101,22 @@ pub(crate) async fn begin(caller: &Arc<Caller>, backup: &str) -> Result<(), Enti
 }
 
 /// Where a row of a backup belongs.
-pub(super) fn groups_of(caller: &Caller, row: &[u8]) -> Result<std::ops::Range<GroupId>, EntityError> {
+pub(super) fn groups_of(layout: Layout, row: &[u8]) -> Result<std::ops::Range<GroupId>, EntityError> {
     EntityError::limit("bytes in the key of a row", row.len(), ringwork_core::limits::STORE_KEY_BYTES_MAX)?;
-    match Address::of_row(row).map(|address| caller.group_of(&address)) {
+    match Address::of_row(row).map(|address| layout.group_of(&address)) {
         Some(group) => Ok(group..group + 1),
-        None if row == [HORIZON, MESSAGE_RECEIPT] => Ok(caller.groups()),
+        None if row == [HORIZON, MESSAGE_RECEIPT] => Ok(layout.groups()),
         None => Err(EntityError::Wrong("an item is no row of an entity".to_owned())),
     }
 }
 
 pub(crate) async fn write(local: &NodeState, backup: &str, items: Vec<Bytes>) -> Result<(), EntityError> {
     let caller = &local.caller;
+    let layout = caller.layout().await?;
     let mut by_group: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
     for item in items {
         let Item(row, value) = Item::decode(&item)?;
-        let groups = groups_of(caller, &row)?;
+        let groups = groups_of(layout, &row)?;
         groups.for_each(|group| by_group.entry(group).or_default().push((row.clone(), value.clone())));
     }
 

@@ -35,8 +35,9 @@ async fn record(caller: &Arc<Caller>, group: GroupId, entity: &str) -> Result<In
 
 pub(crate) async fn status(local: &NodeState) -> Vec<EntityIndex> {
     let kinds = Vec::from_iter(local.entities.values().filter(|kind| !kind.indexes.is_empty()));
-    let records =
-        |entity| join_all(local.caller.groups().map(move |group| record(&local.caller, group, entity)));
+    let records = |entity| {
+        join_all(local.caller.likely_layout().groups().map(move |group| record(&local.caller, group, entity)))
+    };
 
     let mut found = Vec::new();
     for (kind, records) in kinds.iter().zip(join_all(kinds.iter().map(|kind| records(kind.name))).await) {
@@ -63,5 +64,5 @@ pub(crate) async fn status(local: &NodeState) -> Vec<EntityIndex> {
 pub(crate) async fn rebuild(caller: &Arc<Caller>, entity: &str) -> Result<(), EntityError> {
     caller.require_upgrade("indexes")?;
     let begin = |group| caller.run(group, Task::Reindex(entity.to_owned()), WITHIN);
-    try_join_all(caller.groups().map(begin)).await.map(drop)
+    try_join_all(caller.layout().await?.groups().map(begin)).await.map(drop)
 }

@@ -85,12 +85,13 @@ pub(crate) async fn list(
     let from =
         Blob(after.map(|after| rows::of_keys(kind, entity, &format!("{after}\0"))).unwrap_or_default());
     let prefix = Blob(rows::of_keys(kind, entity, prefix));
+    let groups = caller.layout().await?.groups();
     // Keys spread evenly. If one group has more than this, the page ends with its last one.
-    let share = (4 * most / caller.groups().len() + 16).min(most + 1);
+    let share = (4 * most / groups.len() + 16).min(most + 1);
     let read =
         |group| caller.read(group, Read::Keys { prefix: prefix.clone(), from: from.clone(), most: share });
     let pages: Vec<Vec<Blob>> =
-        stream::iter(caller.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_collect().await?;
+        stream::iter(groups).map(read).buffered(GROUPS_AT_A_TIME).try_collect().await?;
 
     let end = pages.iter().filter_map(|page| page.get(share - 1)).min();
     let mut rows = Vec::from_iter(pages.iter().flatten().filter(|row| end.is_none_or(|end| *row <= end)));
@@ -103,7 +104,7 @@ pub(crate) async fn list(
 }
 
 pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<EntityKey, EntityError> {
-    let group = caller.group_of(address);
+    let group = caller.layout().await?.group_of(address);
     let state: Option<Blob> = caller.read(group, Read::Row(Blob(address.state()))).await?;
     let newest: Option<Blob> = caller.read(group, Read::Row(Blob(address.newest_event()))).await?;
     let prefix = Blob(address.timer(""));
@@ -142,7 +143,7 @@ pub(crate) async fn runs(
     address: Address,
     awaits: usize,
 ) -> Result<Vec<RunStatus>, EntityError> {
-    caller.ask(caller.group_of(&address), Task::ShowRuns(address, awaits)).await
+    caller.ask(caller.layout().await?.group_of(&address), Task::ShowRuns(address, awaits)).await
 }
 
 pub(crate) async fn elements(
@@ -150,7 +151,7 @@ pub(crate) async fn elements(
     address: Address,
     wanted: &WantedElements,
 ) -> Result<ElementPage, EntityError> {
-    let (group, arguments) = (caller.group_of(&address), codec::encode(wanted)?.into());
+    let (group, arguments) = (caller.layout().await?.group_of(&address), codec::encode(wanted)?.into());
     let call = Call::new(address, ELEMENTS.to_owned(), arguments, Identity::Read);
     let json = caller.run(group, Task::Call(call), WITHIN).await?;
     serde_json::from_slice(&json).map_err(|error| EntityError::Failed(error.to_string()))
@@ -160,14 +161,15 @@ pub(crate) async fn largest(caller: &Arc<Caller>, most: usize) -> Result<Vec<Lar
     let read = |group| {
         caller.read(group, Read::Keys { prefix: vec![rows::SIZE].into(), from: Blob::default(), most })
     };
+    let layout = caller.layout().await?;
     let mut found: Vec<Blob> =
-        stream::iter(caller.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_concat().await?;
+        stream::iter(layout.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_concat().await?;
     found.sort();
 
     let described = |row: &Blob| {
         let (address, (inverted, _)) = Address::of_row(row).zip(rows::timed(row))?;
         let (entity, key) = (address.entity().to_owned(), address.key().to_owned());
-        Some(LargeKey { entity, key, group: caller.group_of(&address), bytes: !inverted })
+        Some(LargeKey { entity, key, group: layout.group_of(&address), bytes: !inverted })
     };
     Ok(found.iter().take(most).filter_map(described).collect())
 }
@@ -179,7 +181,7 @@ pub(crate) async fn repair(
     method: &str,
     arguments: Blob,
 ) -> Result<(), EntityError> {
-    let (group, identity) = (caller.group_of(&address), Identity::Call(caller.new_id()));
+    let (group, identity) = (caller.layout().await?.group_of(&address), Identity::Call(caller.new_id()));
     let call = Call::new(address, method.to_owned(), arguments, identity);
     caller.run(group, Task::Call(call), WITHIN).await.map(drop)
 }

@@ -18,7 +18,7 @@ pub(crate) async fn failing(
     most: usize,
 ) -> Result<Vec<(String, Job)>, EntityError> {
     let mut found = Vec::new();
-    for group in caller.groups() {
+    for group in caller.layout().await?.groups() {
         let mut from = Blob::default();
         while found.len() < most {
             let read = Read::Keys { prefix: vec![FAILING].into(), from, most: JOBS_AT_A_TIME };
@@ -41,5 +41,8 @@ pub(crate) async fn failing(
 
 pub(crate) async fn replace(caller: &Arc<Caller>, entity: &str, job: Job) -> Result<(), EntityError> {
     let address = Address::new(entity, job.name().key())?;
-    caller.run(caller.group_of(&address), Task::ReplaceJob(address, Box::new(job)), WITHIN).await.map(drop)
+    caller
+        .run(caller.layout().await?.group_of(&address), Task::ReplaceJob(address, Box::new(job)), WITHIN)
+        .await
+        .map(drop)
 }

@@ -58,9 +58,10 @@ pub(crate) async fn apply(
         *known = if is_horizon { value.max(known.take()) } else { value };
     }
 
+    let layout = caller.layout().await?;
     let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
     for change in latest {
-        groups_of(caller, &change.0)?
+        groups_of(layout, &change.0)?
             .for_each(|group| by_group.entry(group).or_default().push(change.clone()));
     }
     let write = |(group, rows)| {

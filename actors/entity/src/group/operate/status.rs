@@ -6,17 +6,19 @@ use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::raft::message::{Config, ReplicaId};
 use crate::store::disk::GroupId;
-use crate::store::placement;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use ringwork_core::cluster::membership::Status;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::internal::features::DISK_HEALTH;
+use ringwork_core::internal::scale;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const QUESTIONS_AT_A_TIME: usize = 16_384;
 
 /// One group of entities.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -51,26 +53,27 @@ struct Survey {
 }
 
 impl Survey {
-    async fn of(local: &NodeState, group: GroupId) -> Self {
-        let state = local.node.ring.load().state().clone();
-        let copies = local.creation.get().map_or(local.node.quorum.n_val, |(creation, _)| creation.copies);
-        let members =
-            state.members().filter(|(_, member)| member.status() != Status::Joining).map(|(node, _)| node);
-        let ask = async |node| {
-            let request = Request::Replica { group, order: Order::Status { doubts: false } };
-            (node, local.caller.ask_node::<Option<ReplicaStatus>>(node, request, ANSWER_WITHIN).await)
+    async fn ask(&mut self, caller: &Caller, nodes: &[NodeId]) {
+        let ask = async |node: &NodeId| {
+            let request = Request::Replica { group: self.group, order: Order::Status { doubts: false } };
+            (*node, caller.ask_node::<Option<ReplicaStatus>>(*node, request, ANSWER_WITHIN).await)
         };
+        let unasked =
+            nodes.iter().filter(|node| !self.replicas.contains_key(node) && !self.silent.contains(node));
+        let answers = join_all(unasked.map(ask)).await;
 
-        let intended = placement::intended(&state, group, copies);
-        let (replicas, silent, rows) = Default::default();
-        let mut survey = Self { group, intended, replicas, silent, rows };
-        for (node, answer) in join_all(members.map(ask)).await {
+        for (node, answer) in answers {
             match answer {
-                Ok(replica) => survey.replicas.extend(replica.map(|replica| (node, replica))),
-                Err(_) => survey.silent.push(node),
+                Ok(replica) => self.replicas.extend(replica.map(|replica| (node, replica))),
+                Err(_) => self.silent.push(node),
             }
         }
-        survey
+    }
+
+    /// Whether the group has a leader, and no replicas on other nodes than the intended ones.
+    fn is_in_place(&self) -> bool {
+        let mut members = self.replicas.values().flat_map(|replica| replica.config.all());
+        self.leader().is_some() && members.all(|(_, node)| self.intended.contains(&node))
     }
 
     async fn ask_for_rows(&mut self, caller: &Caller) -> Result<(), EntityError> {
@@ -184,7 +187,26 @@ impl Survey {
 }
 
 async fn survey(local: &NodeState) -> Vec<Survey> {
-    join_all(local.caller.groups().map(|group| Survey::of(local, group))).await
+    let (caller, state) = (&local.caller, local.node.ring.load().state().clone());
+    let copies = local.creation.get().map_or(local.node.quorum.n_val, |(creation, _)| creation.copies);
+    let members = state.members().filter(|(_, member)| member.status() != Status::Joining);
+    let (members, layout) = (Vec::from_iter(members.map(|(node, _)| node)), caller.likely_layout());
+
+    // Asking each member about each group would take a million requests with 350 nodes.
+    let begin = async |group| {
+        let intended = layout.intended(&state, group, copies);
+        let (replicas, silent, rows) = Default::default();
+        let mut survey = Survey { group, intended: intended.clone(), replicas, silent, rows };
+        if scale::is_large(members.len()) {
+            survey.ask(caller, &intended).await;
+        }
+        survey
+    };
+    let mut surveys = join_all(layout.groups().map(begin)).await;
+
+    let open = stream::iter(surveys.iter_mut().filter(|survey| !survey.is_in_place()));
+    open.for_each_concurrent(QUESTIONS_AT_A_TIME / members.len().max(1), |it| it.ask(caller, &members)).await;
+    surveys
 }
 
 pub(crate) async fn groups(local: &NodeState) -> Vec<EntityGroup> {

@@ -135,10 +135,10 @@ impl GroupWorker {
         logs: &Table,
         round: &mut Round,
     ) {
-        let hosted = self.groups.entry(group).or_default();
+        self.due.insert(group);
+        let hosted = self.hosted(group);
         hosted.is_copying = false;
         let Some(CopiedRows { id, base, config, generation, rows }) = copied else { return };
-        self.due.insert(group);
 
         let mut unused = Some(generation);
         let is_damaged = hosted.is_damaged();
@@ -184,7 +184,7 @@ impl GroupWorker {
         logs: &Table,
         round: &mut Round,
     ) {
-        let group = self.groups.entry(id).or_default();
+        let Some(group) = self.groups.get_mut(&id) else { return };
         group.is_silent = members.is_none();
         let Some((applied, config)) = members else {
             if planted(Mutant::CreateMissingGroup) {
@@ -266,19 +266,17 @@ impl GroupWorker {
         round: &mut Round,
     ) {
         let (generation, rows) = rows;
-        let group = self.groups.entry(id).or_default();
-        if group.rows.is_some() {
+        if self.hosted(id).rows.is_some() {
             round.dropped.push((id, generation));
             return reply.send(Err(Fault::NotLeader));
         }
 
         tracing::warn!(group = id, "an operator has restarted a group of entities without its data");
         let record = Record::first(self.local.random(), self.round_input.disk, Members::new(), generation);
-        group
-            .replica
-            .insert(Replica::open(record, [], self.local.random()))
-            .take_over(self.local.node.id, term);
-        group.rows = Some(rows);
+        let mut replica = Replica::open(record, [], self.local.random());
+        replica.take_over(self.local.node.id, term);
+        let group = self.hosted(id);
+        (group.replica, group.rows) = (Some(replica), Some(rows));
         self.due.insert(id);
         round.replies.push(reply);
     }

@@ -49,6 +49,16 @@ pub(super) struct Round {
     comparisons: Vec<(GroupId, u64)>,
 }
 
+impl Round {
+    fn answer_gone(&mut self, node: NodeId, group: GroupId, message: &Message) {
+        // An invitation is for no replica, and two nodes could send `Gone` to each other forever.
+        if !matches!(message.body, Body::Invite | Body::Gone) {
+            self.send_when_stored
+                .add(group, [(node, Message { from: message.to, to: message.from, body: Body::Gone })]);
+        }
+    }
+}
+
 fn comparison_in(entry: &EntryRows) -> Option<u64> {
     let (_, id) = entry.first().filter(|(row, _)| **row == [COMPARISON])?;
     id.as_ref()?.first_chunk().copied().map(u64::from_be_bytes)
@@ -73,7 +83,8 @@ impl GroupWorker {
 
         let mut round = Round::default();
         // `refresh_view` reads `is_tick_due`, so it comes first. `|` clears the flag even if the view has changed.
-        let is_tick = self.refresh_view(creation.copies) | std::mem::take(&mut self.is_tick_due);
+        let is_tick =
+            self.refresh_view(&local, creation.voters.len()) | std::mem::take(&mut self.is_tick_due);
         for (change, _permit) in std::mem::take(&mut self.changes) {
             self.change(change, logs, &mut round);
         }
@@ -126,7 +137,7 @@ impl GroupWorker {
     }
 
     fn receive(&mut self, node: NodeId, id: GroupId, message: Message, round: &mut Round) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some(group) = self.groups.get_mut(&id) else { return round.answer_gone(node, id, &message) };
         self.due.insert(id);
 
         let is_invitation = matches!(message.body, Body::Invite);
@@ -147,11 +158,7 @@ impl GroupWorker {
             Some(replica) => {
                 replica.receive(node, message, self.round_input.of(&group.intended, group.rows.as_ref()))
             }
-            // No answer, or two nodes could send `Gone` to each other forever.
-            None if matches!(message.body, Body::Gone) => {}
-            None => round
-                .send_when_stored
-                .add(id, [(node, Message { from: message.to, to: message.from, body: Body::Gone })]),
+            None => round.answer_gone(node, id, &message),
         }
     }
 
@@ -233,7 +240,7 @@ impl GroupWorker {
 
         for (id, comparison) in round.comparisons {
             let now = self.round_input.now;
-            self.groups.entry(id).or_default().keep_for_comparison(comparison, now);
+            self.hosted(id).keep_for_comparison(comparison, now);
             locked(&self.local.compared_at).insert(id, now);
             // `advance` stopped at the comparison, so committed entries may be left.
             self.due.insert(id);
