@@ -13,7 +13,7 @@ use std::time::Duration;
 const WITHIN: Duration = Duration::from_secs(20);
 const PAGE: usize = 1000;
 
-pub type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Note {
@@ -23,59 +23,59 @@ struct Note {
 #[ringwork::entity("notes")]
 impl Note {
     /// A call that is carried out twice shows in the text.
-    pub fn append(&mut self, text: String) {
+    pub(crate) fn append(&mut self, text: String) {
         self.text += &text;
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.text.clone()
     }
 
     #[index]
-    pub fn by_length(&self) -> u64 {
+    pub(crate) fn by_length(&self) -> u64 {
         self.text.len() as u64
     }
 }
 
-pub fn modules(node: NodeBuilder) -> NodeBuilder {
+pub(crate) fn modules(node: NodeBuilder) -> NodeBuilder {
     node.service::<Chat>(Default::default()).service::<Kv>(Default::default()).entity::<Note>()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Chat,
     Kv,
     Entity,
 }
 
-pub const KINDS: [Kind; 3] = [Kind::Chat, Kind::Kv, Kind::Entity];
+pub(crate) const KINDS: [Kind; 3] = [Kind::Chat, Kind::Kv, Kind::Entity];
 
 #[derive(Clone, Debug)]
-pub struct Record {
-    pub kind: Kind,
-    pub key: String,
-    pub bytes: usize,
+pub(crate) struct Record {
+    pub(crate) kind: Kind,
+    pub(crate) key: String,
+    pub(crate) bytes: usize,
 }
 
 impl Record {
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.key.clone() + &"x".repeat(self.bytes - self.key.len())
     }
 }
 
-pub struct Client {
+pub(crate) struct Client {
     chat: ringwork_runtime::request::Service<Chat>,
     kv: KvStore,
     notes: Entities<Note>,
 }
 
 impl Client {
-    pub fn of(node: &Node) -> Self {
+    pub(crate) fn of(node: &Node) -> Self {
         let kv = KvStore::new(node.service().unwrap());
         Self { chat: node.service().unwrap(), kv, notes: Entities::of(node).unwrap() }
     }
 
-    pub async fn write(&self, record: &Record) -> Outcome<()> {
+    pub(crate) async fn write(&self, record: &Record) -> Outcome<()> {
         let (key, text) = (&record.key, record.text());
         match record.kind {
             Kind::Chat => {
@@ -100,7 +100,7 @@ impl Client {
         }
     }
 
-    pub async fn read(&self, Record { kind, key, .. }: &Record) -> Outcome<String> {
+    pub(crate) async fn read(&self, Record { kind, key, .. }: &Record) -> Outcome<String> {
         match kind {
             Kind::Chat => {
                 let query =
@@ -131,7 +131,7 @@ impl Client {
     }
 
     /// The first keys in the index of kv or of the entity.
-    pub async fn query(&self, kind: Kind, most: usize) -> Outcome<Vec<String>> {
+    pub(crate) async fn query(&self, kind: Kind, most: usize) -> Outcome<Vec<String>> {
         let mut keys = Vec::new();
         if kind == Kind::Kv {
             let mut paging = Paging::default();

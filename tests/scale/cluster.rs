@@ -12,35 +12,35 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub const VALUE_BYTES: usize = 100;
+pub(crate) const VALUE_BYTES: usize = 100;
 const JOINS_AT_A_TIME: u16 = 200;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const SETTLED_WITHIN: Duration = Duration::from_secs(300);
 
-pub struct Cluster {
-    pub fleet: Rc<Fleet>,
-    pub nodes: Cell<u16>,
+pub(crate) struct Cluster {
+    pub(crate) fleet: Rc<Fleet>,
+    pub(crate) nodes: Cell<u16>,
     keys: Cell<u64>,
     acknowledged: RefCell<Vec<Record>>,
     /// Why writes were not acknowledged.
-    pub failures: RefCell<Vec<String>>,
+    pub(crate) failures: RefCell<Vec<String>>,
 }
 
 impl Cluster {
-    pub fn new(fleet: Rc<Fleet>) -> Self {
+    pub(crate) fn new(fleet: Rc<Fleet>) -> Self {
         let (nodes, keys, acknowledged, failures) = Default::default();
         Self { fleet, nodes, keys, acknowledged, failures }
     }
 
-    pub fn serving(&self) -> Vec<u16> {
+    pub(crate) fn serving(&self) -> Vec<u16> {
         (0..self.nodes.get()).filter(|number| self.fleet.with(*number, |_| ()).is_some()).collect()
     }
 
-    pub fn each<T>(&self, look: impl Fn(&NodeCore) -> T) -> Vec<T> {
+    pub(crate) fn each<T>(&self, look: impl Fn(&NodeCore) -> T) -> Vec<T> {
         (0..self.nodes.get()).filter_map(|number| self.fleet.with(number, |node| look(node.core()))).collect()
     }
 
-    pub async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
+    pub(crate) async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
         let deadline = self.fleet.now() + SETTLED_WITHIN;
         while !holds().await {
             assert!(self.fleet.now() < deadline, "not within {SETTLED_WITHIN:?}: {what}");
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes see each other, and all data is where it belongs.
-    pub async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         let sees_all = |node: &Node| {
             let view = node.core().ring.load();
             let up = view.state().members().filter(|(id, _)| view.availability(*id) == Availability::Up);
@@ -62,7 +62,7 @@ impl Cluster {
         self.until("the cluster settles", is_settled).await;
     }
 
-    pub async fn grow_to(&self, nodes: u16) {
+    pub(crate) async fn grow_to(&self, nodes: u16) {
         while self.nodes.get() < nodes {
             let (first, end) = (self.nodes.get(), nodes.min(self.nodes.get() + JOINS_AT_A_TIME));
             (first..end).for_each(|number| self.fleet.start(number));
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// The number of groups that each node leads.
-    pub fn leaderships(&self) -> Vec<u32> {
+    pub(crate) fn leaderships(&self) -> Vec<u32> {
         self.each(|node| {
             let mut metrics = Metrics::default();
             node.entity_hooks().unwrap().health.add_metrics(&mut metrics);
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// `None` if the node does not serve, or ends first.
-    pub async fn at<T: 'static>(
+    pub(crate) async fn at<T: 'static>(
         &self,
         node: u16,
         work: impl AsyncFnOnce(Client) -> T + 'static,
@@ -107,11 +107,11 @@ impl Cluster {
         self.fleet.inside(node, async { work(client).await }).await
     }
 
-    pub fn new_record(&self, kind: Kind, bytes: usize) -> Record {
+    pub(crate) fn new_record(&self, kind: Kind, bytes: usize) -> Record {
         Record { kind, key: format!("k{:07}", self.keys.replace(self.keys.get() + 1)), bytes }
     }
 
-    pub async fn write(&self, node: u16, record: Record) {
+    pub(crate) async fn write(&self, node: u16, record: Record) {
         match self.at(node, async |client| (client.write(&record).await, record)).await {
             Some((Ok(()), record)) => self.acknowledged.borrow_mut().push(record),
             // Its client would go to another node.
@@ -123,19 +123,19 @@ impl Cluster {
         }
     }
 
-    pub async fn check(&self, node: u16, record: Record) {
+    pub(crate) async fn check(&self, node: u16, record: Record) {
         let (text, record) =
             self.at(node, async |client| (client.read(&record).await, record)).await.unwrap();
         assert_eq!(text.map_err(|error| error.to_string()), Ok(record.text()), "{record:?} at n{node}");
     }
 
     /// Runs a client at each node that serves.
-    pub async fn everywhere(&self, client: impl AsyncFn(u16)) {
+    pub(crate) async fn everywhere(&self, client: impl AsyncFn(u16)) {
         join_all(self.serving().into_iter().map(|node| client(node))).await;
     }
 
     /// Each node takes a write of each module in a second, until `work` ends.
-    pub async fn under_load<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn under_load<T>(&self, work: impl Future<Output = T>) -> T {
         let has_ended = Cell::new(false);
         let load = self.everywhere(async |node| {
             for kind in KINDS.into_iter().cycle().take_while(|_| !has_ended.get()) {
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Reads all that was acknowledged.
-    pub async fn check_all(&self) {
+    pub(crate) async fn check_all(&self) {
         let unread = RefCell::new(self.acknowledged.borrow().clone());
         let next = || unread.borrow_mut().pop();
         self.everywhere(async |node| {
@@ -158,11 +158,11 @@ impl Cluster {
         .await;
     }
 
-    pub async fn query(&self, kind: Kind, most: usize) -> Vec<String> {
+    pub(crate) async fn query(&self, kind: Kind, most: usize) -> Vec<String> {
         self.at(0, async move |client| client.query(kind, most).await).await.unwrap().unwrap()
     }
 
-    pub async fn check_indexes(&self) {
+    pub(crate) async fn check_indexes(&self) {
         for kind in [Kind::Kv, Kind::Entity] {
             let found = BTreeSet::from_iter(self.query(kind, u32::MAX as usize).await);
             let acknowledged = self.acknowledged.borrow();

@@ -15,7 +15,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(20);
 const CALM: Duration = Duration::from_secs(15);
 const IDLE: Duration = Duration::from_secs(30);
 
-pub fn heap_bytes() -> f64 {
+pub(crate) fn heap_bytes() -> f64 {
     crate::ALLOCATOR.allocated() as f64
 }
 
@@ -40,7 +40,7 @@ async fn count(cluster: &Cluster, what: &str, divisor: f64, work: impl Future) -
 }
 
 /// Prints all figures, and returns those that must not grow.
-pub async fn measure(cluster: &Cluster, heap_bytes_before: f64) -> Vec<(String, f64)> {
+pub(crate) async fn measure(cluster: &Cluster, heap_bytes_before: f64) -> Vec<(String, f64)> {
     let nodes = f64::from(cluster.nodes.get());
     let memory = |what: &str| {
         let mib = (heap_bytes() - heap_bytes_before) / nodes / f64::from(1 << 20);

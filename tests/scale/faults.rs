@@ -16,7 +16,7 @@ const QUERY_WITHIN: Duration = Duration::from_secs(2);
 const PARTS_OF_A_ZONE: usize = 3;
 
 /// A tenth more, and equal zones.
-pub fn grown(nodes: u16) -> u16 {
+pub(crate) fn grown(nodes: u16) -> u16 {
     nodes + nodes.div_ceil(10).next_multiple_of(ZONES)
 }
 
@@ -24,7 +24,7 @@ fn zone(cluster: &Cluster, number: u16) -> Vec<u16> {
     (number..cluster.nodes.get()).step_by(ZONES.into()).collect()
 }
 
-pub async fn check_leaderships(cluster: &Cluster, groups: u32) {
+pub(crate) async fn check_leaderships(cluster: &Cluster, groups: u32) {
     let counted = || {
         let led = cluster.leaderships();
         (led.iter().sum::<u32>(), *led.iter().min().unwrap(), *led.iter().max().unwrap())
@@ -92,7 +92,7 @@ async fn restart_all(cluster: &Cluster) {
     }
 }
 
-pub async fn pass_through(cluster: &Cluster, groups: u32) {
+pub(crate) async fn pass_through(cluster: &Cluster, groups: u32) {
     let mut begun = cluster.fleet.now();
     let mut end_step = |what| {
         let now = cluster.fleet.now();

@@ -3,7 +3,7 @@
 //!
 //! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
 //! (admission control), `access` and `guest` (logins), `audit` and `unread` (unread request bodies).
-//! `session` has the same for a module's own protocol.
+//! `session` has the same for a module's own protocol, and `plain` a shorter way for the most frequent requests.
 
 pub mod access;
 mod admission;
@@ -25,6 +25,8 @@ pub mod openapi;
 mod origins;
 #[doc(hidden)]
 pub mod overlap;
+#[doc(hidden)]
+pub mod plain;
 pub mod problem;
 pub mod session;
 pub mod spare;

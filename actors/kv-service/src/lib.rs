@@ -118,6 +118,7 @@ fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
                 riak::routes(config);
             }))
         })
+        .plain_routes(move |node, app| Some(service(node, app)?.into_inner()))
         .permissions(riak::permission)
         .pipelined(riak::key_of_path)
 }

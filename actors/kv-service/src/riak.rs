@@ -18,6 +18,7 @@ mod link;
 mod list;
 mod object;
 mod path;
+mod plain;
 mod query;
 mod render;
 mod stream;
@@ -34,12 +35,15 @@ use actix_web::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use fault::Fault;
+use object::Body;
 use path::{Bucket, Target};
 use query::Parameters;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::budget::Reserved;
 use ringwork_http::front::input;
+use ringwork_http::front::plain::Answer;
 use ringwork_kv::ObjectName;
+use ringwork_platform::time::Moment;
 use ringwork_server::modules::{Needed, Route};
 
 /// Maximum body size on routes that take no object.
@@ -203,15 +207,19 @@ fn with_content_type(mut response: HttpResponse, request: &HttpRequest) -> HttpR
 async fn answer(riak: web::Data<Riak>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let begun = riak.app.core.clock.moment();
     let answered = try_answer(riak.clone(), &request, payload).await;
-    let failed = match answered.map(|response| with_content_type(response, &request)) {
-        Ok(response) => return if riak.app.security.is_required() { sandboxed(response) } else { response },
-        Err(fault) => fault,
-    };
-    let within = Parameters::of(request.query_string())
+    match answered.map(|response| with_content_type(response, &request)) {
+        Ok(response) if riak.app.security.is_required() => sandboxed(response),
+        Ok(response) => response,
+        Err(fault) => failure(&riak, fault, request.method(), request.query_string(), begun),
+    }
+}
+
+fn failure(riak: &Riak, fault: Fault, method: &Method, query: &str, begun: Moment) -> HttpResponse {
+    let within = Parameters::of(query)
         .and_then(|parameters| parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX))
         .unwrap_or(WITHIN_DEFAULT);
     let is_late = riak.app.core.clock.moment() >= begun + within;
-    failed.for_request(!request.method().is_safe(), is_late).response()
+    fault.for_request(!method.is_safe(), is_late).response()
 }
 
 async fn try_answer(
@@ -235,14 +243,18 @@ async fn try_answer(
     let wrong_method = |allowed| Err(Fault::method(method.as_str(), allowed));
 
     match target {
-        Target::Object(bucket, key) if get => object::get(&riak, request, &bucket, &key).await,
+        Target::Object(bucket, key) if get => {
+            object::get(&riak, request.into(), &bucket, &key).await.map(Answer::into_response)
+        }
         Target::Object(bucket, key) if put || post => {
-            object::put(&riak, request, payload, &bucket, Some(key)).await
+            let body = Body::Unread(request, payload);
+            object::put(&riak, request.into(), body, &bucket, Some(key)).await.map(Answer::into_response)
         }
         Target::Object(bucket, key) if delete => object::delete(&riak, request, &bucket, &key).await,
         Target::Object(..) => wrong_method("GET, HEAD, PUT, POST, DELETE"),
         Target::Keys(bucket) | Target::OldBucket(bucket) if post => {
-            object::put(&riak, request, payload, &bucket, None).await
+            let body = Body::Unread(request, payload);
+            object::put(&riak, request.into(), body, &bucket, None).await.map(Answer::into_response)
         }
         Target::Keys(bucket) if get => list::keys(&riak, request, &bucket, None).await,
         Target::Keys(_) => wrong_method("GET, HEAD, POST"),

@@ -37,6 +37,8 @@ const READ_BYTES_MIN: usize = 512;
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// A read buffer that is used up within this time is followed by a larger one.
 const BUSY_WITHIN: Duration = Duration::from_millis(100);
+/// If it lasts this long, all buffers of the connection shrink.
+const CALM_AFTER: Duration = Duration::from_millis(500);
 /// A write buffer larger than this is freed after use.
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 /// How often requests are checked for expired deadlines.
@@ -446,8 +448,14 @@ impl Carrier {
         if now >= self.next_sweep {
             self.next_sweep = now + SWEEP_EVERY;
             self.link.sweep(now);
+            if now > self.refilled_at + CALM_AFTER {
+                self.shrink_buffers(0);
+            }
         }
 
+        if self.read_bytes > READ_BYTES_MIN || self.writing.capacity() > READ_BYTES_MIN {
+            wake_at = wake_at.min(now + limits.ping_after);
+        }
         if self.link.has_pending() {
             self.keepalive.await_replies(now, &limits);
             wake_at = wake_at.min(self.next_sweep);
@@ -481,10 +489,6 @@ impl Carrier {
     }
 
     fn ping(&mut self, now: Moment) {
-        if now > self.refilled_at + BUSY_WITHIN {
-            self.shrink_buffers(0);
-        }
-
         // Earlier releases, and guests, expect the usual interval.
         let may_be_rare = self.peer.is_some() && self.link.features & FEATURE_LARGE_CLUSTERS != 0;
         let peers = if may_be_rare { self.context.peers.load(Ordering::Relaxed) } else { 0 };

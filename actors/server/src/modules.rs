@@ -16,6 +16,7 @@ use ringwork_core::module::outbox::{Effect, Outgoing};
 use ringwork_core::module::recovery::{self, Goal, Recovery, Saved};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_http::front::overlap::KeyOfPath;
+use ringwork_http::front::plain::PlainRoutes;
 use ringwork_http::front::session::Serve;
 use ringwork_http::front::{ModuleStates, listener};
 use ringwork_http::security::permission::Classify;
@@ -105,6 +106,8 @@ pub struct Module {
     rest: Rest,
 }
 
+type MakePlainRoutes = Box<dyn FnOnce(&Node, &web::Data<AppState>) -> Option<Arc<dyn PlainRoutes>>>;
+
 /// The parts of a registration other than hosting the vnodes.
 #[derive(Default)]
 struct Rest {
@@ -118,6 +121,7 @@ struct Rest {
     opened_by_author: Option<OpenRoute>,
     folders: Vec<open::Folder>,
     keys_of_paths: Vec<KeyOfPath>,
+    plain_routes: Option<MakePlainRoutes>,
     ports: Vec<(Port, MakeServe)>,
     recovery: Option<(&'static str, BeginRecovery)>,
 }
@@ -239,6 +243,16 @@ impl Module {
     /// in their order. If it returns `None`, the request runs alone.
     pub fn pipelined(mut self, key_of: fn(&str) -> Option<Vec<u8>>) -> Self {
         self.rest.keys_of_paths.push(key_of);
+        self
+    }
+
+    /// Answers some requests before the router. Only for built-in modules, whose routes come before all others.
+    #[doc(hidden)]
+    pub fn plain_routes(
+        mut self,
+        make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Arc<dyn PlainRoutes>> + 'static,
+    ) -> Self {
+        self.rest.plain_routes = Some(Box::new(make));
         self
     }
 
@@ -541,6 +555,14 @@ impl Hosted {
             states.keys_of_paths.append(&mut module.keys_of_paths);
         }
         states
+    }
+
+    pub(crate) fn plain_routes(
+        &mut self,
+        node: &Node,
+        app: &web::Data<AppState>,
+    ) -> Vec<Arc<dyn PlainRoutes>> {
+        self.0.iter_mut().filter_map(|module| module.plain_routes.take()?(node, app)).collect()
     }
 
     /// Runs the start hooks. Returns the routes and the stop hooks.

@@ -256,6 +256,7 @@ async fn start_serving(
     visitors::follow_keys(settings, state.clone());
     operate::overview::answer_members(&state);
     operate::history::record(&state);
+    let plain = hosted.plain_routes(&node, &state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let spawner = node.core().spawner.clone();
 
@@ -267,7 +268,7 @@ async fn start_serving(
     };
     let of_modules = ports.into_iter().filter_map(|(listener, make)| Some((listener, make(&node, &state)?)));
     let listeners =
-        Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect() };
+        Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect(), plain };
 
     let of_spare = owns_process.then(|| listeners.try_clone()).transpose().map_err(ServeError::Server)?;
     let configure = move |is_shard: bool| -> Configure {

@@ -66,6 +66,7 @@ impl HostEntities for Modules {
     fn entity<E: Registered>(self) -> Self {
         parts::register(kind_of::<E>());
         let module = Module::hosting(NodeBuilder::entity::<E>).routes(routes::configure::<E>);
+        let module = module.plain_routes(|_, state| routes::plain::routes::<E>(state));
         let module = socket::add_to(module, &OpenEntity::of::<E>());
         with_operations(self.built_in(|_| module.permissions(routes::permission::<E>)))
     }

@@ -1,9 +1,10 @@
 //! The HTTP routes of methods: `POST /NAME/{key}/METHOD` with a JSON object, or `GET` with a query for `&self`.
 
 pub(crate) mod index;
+pub(crate) mod plain;
 mod query;
 
-use crate::call::client::{Entities, Key, WITHIN_MAX};
+use crate::call::client::{Entities, Key, Request, WITHIN_MAX};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Target};
 use crate::call::flow::Workflow;
@@ -98,6 +99,7 @@ pub struct MethodRoute {
     /// `None` without `allow`.
     pub(super) open: Option<OpenMethod>,
     handler: fn(actix_web::Route) -> actix_web::Route,
+    begin_plainly: plain::Begin,
 }
 
 /// What a socket needs of a method.
@@ -150,6 +152,7 @@ impl MethodRoute {
             schemas: M::schemas,
             open: if matches!(M::ALLOW, Allow::Nobody) { None } else { Some(OpenMethod::of::<M>()) },
             handler: |route| route.to(call::<M>),
+            begin_plainly: plain::begin::<M>,
         }
     }
 }
@@ -304,16 +307,11 @@ fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<M, Prob
     }
 }
 
-fn response(
-    json: serde_json::Result<Vec<u8>>,
-    writes: bool,
-    is_error: bool,
-) -> Result<HttpResponse, Problem> {
-    let mut response =
-        HttpResponse::with_body(StatusCode::OK, BoxBody::new(success(json, writes, is_error)?));
+fn response(json: Vec<u8>) -> HttpResponse {
+    let mut response = HttpResponse::with_body(StatusCode::OK, BoxBody::new(json));
     response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
     response.headers_mut().insert(CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
-    Ok(response)
+    response
 }
 
 /// The JSON of a reply, unless that is an `Err`.
@@ -345,10 +343,19 @@ async fn call<M: Routed>(
         if M::WRITES { from_body(&request, &body, M::ARGUMENTS) } else { from_query(&request, &query) }?;
 
     let guest = Guest::of(&request);
-    let mut call =
+    let call =
         key_in(&request, &entities)?.take(message).by(user.name()).by_guest(guest.as_ref()).within(within);
-    if let Some(idempotency_key) = input::idempotency_key(&request)? {
-        let written = serde_json::from_slice(input::without_bom(&body)).unwrap_or_else(|_| json!({}));
+    carry_out::<M>(call, input::idempotency_key(&request)?, &body).await.map(response)
+}
+
+/// Returns the reply as JSON.
+async fn carry_out<M: Routed>(
+    mut call: Request<M::Reply>,
+    idempotency_key: Option<String>,
+    body: &[u8],
+) -> Result<Vec<u8>, Problem> {
+    if let Some(idempotency_key) = idempotency_key {
+        let written = serde_json::from_slice(input::without_bom(body)).unwrap_or_else(|_| json!({}));
         call = call.once_as_written(idempotency_key, written);
     }
     let reply = call
@@ -357,7 +364,7 @@ async fn call<M: Routed>(
         .map_err(Problem::from)
         .map_err(|problem| if M::WRITES { problem } else { problem.of_a_read() })?
         .map_err(|why| Problem::unknown(format!("the call has run, but {why}")))?;
-    response(M::json(&reply), M::WRITES, M::is_error(&reply))
+    success(M::json(&reply), M::WRITES, M::is_error(&reply))
 }
 
 /// Adds the routes of an entity to `/openapi.json`.

@@ -89,11 +89,15 @@ fn access_request(state: &AppState, request: &HttpRequest, exchange: Option<&Exc
     }
 }
 
+/// Whether the routes of modules serve requests without a login.
+pub(super) fn is_open(state: &AppState) -> bool {
+    // In this order: the settings are in force before the metadata counts as confirmed.
+    state.core.metadata.is_confirmed() && !state.security.is_required()
+}
+
 /// Whether [`check`] has anything to do.
 pub(super) fn is_checked(state: &AppState, request: &HttpRequest) -> bool {
-    // In this order: the settings are in force before the metadata counts as confirmed.
-    !state.core.metadata.is_confirmed()
-        || state.security.is_required()
+    !is_open(state)
         || state.has_operators_address
         || state.security.visitors().is_some() && request.headers().contains_key(AUTHORIZATION)
 }

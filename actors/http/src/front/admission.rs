@@ -7,7 +7,9 @@ use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, h
 use super::event_stream;
 use super::guest::Guest;
 use super::origins;
+use super::plain::{Answer, PlainRequest};
 use super::problem::{OUTCOME, Problem};
+use super::traffic::outcome_with;
 use super::unread::Unread;
 use super::{access, audit};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -19,6 +21,7 @@ use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 use futures_util::StreamExt;
 use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_platform::time::Moment;
 use ringwork_platform::trace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -232,16 +235,58 @@ pub async fn admit(
         audit::log(&state, head, status);
     }
 
-    if should_warn(status, response.headers().get(OUTCOME)) {
-        let (method, path): (_, String) = (method.as_str(), head.path().chars().take(200).collect());
+    log_answer(id, &method, head.path(), status, response.headers().get(OUTCOME));
+    Ok(response)
+}
+
+fn log_answer(id: RequestId, method: &Method, path: &str, status: StatusCode, outcome: Option<&HeaderValue>) {
+    if should_warn(status, outcome) {
+        let (method, path): (_, String) = (method.as_str(), path.chars().take(200).collect());
         tracing::warn!(target: LOG_TARGET, request = %id, method, path, status = status.as_u16(), "request not served");
     } else {
-        tracing::debug!(
-            target: LOG_TARGET,
-            request = %id, method = method.as_str(), path = head.path(), status = status.as_u16(), "request"
-        );
+        let method = method.as_str();
+        tracing::debug!(target: LOG_TARGET, request = %id, method, path, status = status.as_u16(), "request");
     }
-    Ok(response)
+}
+
+/// What [`admit`] does for a plain request. Logins and refusals are left to it.
+pub(super) struct PlainAdmission<'a> {
+    state: &'a AppState,
+    begun: Moment,
+    sending: Sending,
+    _permit: Permit,
+}
+
+impl<'a> PlainAdmission<'a> {
+    pub(super) fn is_possible(state: &AppState, exchange: &Exchange) -> bool {
+        access::is_open(state) && !trace::is_on() && !shows_old_certificate(state, exchange)
+    }
+
+    pub(super) fn of(state: &'a AppState, request: &PlainRequest<'_>) -> Option<Self> {
+        let _permit = state.door.enter()?;
+        let serves = !state.core.is_stopping() && state.ready.load(Ordering::Relaxed);
+        let may_log_in = request.query.contains(event_stream::TOKEN_PARAMETER);
+        let admitted =
+            || Self { state, begun: state.core.clock.moment(), sending: Sending::of(&state.door), _permit };
+        (serves && !may_log_in).then(admitted)
+    }
+
+    /// Keep the result until the answer is written.
+    pub(super) fn end(self, module: &str, request: &PlainRequest<'_>, answer: &mut Answer) -> Sending {
+        let (state, id, status) = (self.state, self.state.core.next_request(), answer.status());
+        answer.add("x-request-id", str::from_utf8(&hex_digits(id)).unwrap_or_default());
+        if !state.allowed_origins.is_empty() {
+            answer.add("vary", "origin");
+        }
+
+        let said =
+            if let Answer::Response(response) = answer { response.headers().get(OUTCOME) } else { None };
+        let outcome = outcome_with(status, || said.is_some_and(|said| said == "unknown"));
+        let took = state.core.clock.moment().saturating_sub(self.begun);
+        state.modules.traffic.note_other(module, request.method.as_str(), outcome, took);
+        log_answer(id, &request.method, request.path, status, said);
+        self.sending
+    }
 }
 
 #[cold]

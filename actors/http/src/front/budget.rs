@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 /// Smaller responses are not counted: one for every possible connection fits in memory.
-const COUNTED_BYTES_MIN: usize = 16 * 1024;
+pub const COUNTED_BYTES_MIN: usize = 16 * 1024;
 /// The total budget: about sixty pages of maximum size, or thousands of typical ones.
 const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 

@@ -1,6 +1,7 @@
 //! Parses path segments, query parameters and bodies. Parsing is strict: unknown, duplicate or undecodable input is
 //! rejected with a message that says what to fix. The routes interpret the values.
 
+use super::plain::Headers;
 use super::problem::{Problem, quoted};
 use crate::percent;
 use actix_web::HttpRequest;
@@ -35,7 +36,7 @@ pub fn path_segment(request: &HttpRequest, position: usize, name: &str) -> Resul
 }
 
 /// Decodes `%41`, and `+` as a space when `plus`. The error is the rest of a sentence.
-fn percent_decode(raw: &str, plus: bool) -> Result<String, String> {
+pub fn percent_decode(raw: &str, plus: bool) -> Result<String, String> {
     if !raw.bytes().any(|byte| byte == b'%' || byte == b'+') {
         return Ok(raw.to_owned());
     }
@@ -340,19 +341,31 @@ fn bad_json(request: &HttpRequest, bytes: &[u8], example: &str, why: String) -> 
 
 /// Returns a header's value. Duplicates are an error.
 pub fn header<'a>(request: &'a HttpRequest, name: &'static str) -> Result<Option<&'a str>, Problem> {
-    let mut values = request.headers().get_all(name);
+    single_text(request.headers().get_all(name).map(|value| value.as_bytes()), name)
+}
+
+fn single_text<'a>(
+    mut values: impl Iterator<Item = &'a [u8]>,
+    name: &str,
+) -> Result<Option<&'a str>, Problem> {
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
         return Err(Problem::bad_request("doubled-header", format!("the header {name} is given twice")));
     }
     let bad = || Problem::bad_request("bad-header", format!("the header {name} is not visible ASCII text"));
-    value.to_str().map(Some).map_err(|_| bad())
+    str::from_utf8(value).ok().filter(|text| text.is_ascii()).map(Some).ok_or_else(bad)
 }
 
 /// The text of the header `Idempotency-Key`, of 1 to 128 printable bytes. Its standard has the key in quotation marks
 /// and most clients send it without; both are the same key.
 pub fn idempotency_key(request: &HttpRequest) -> Result<Option<String>, Problem> {
-    let Some(sent) = header(request, "idempotency-key")? else { return Ok(None) };
+    idempotency_key_in(request.headers().into())
+}
+
+/// The same for any request.
+pub fn idempotency_key_in(headers: Headers<'_>) -> Result<Option<String>, Problem> {
+    let name = "idempotency-key";
+    let Some(sent) = single_text(headers.get_all(name), name)? else { return Ok(None) };
     checked_key(unquoted(sent).unwrap_or_else(|| sent.to_owned())).map(Some)
 }
 

@@ -4,6 +4,7 @@
 use super::connection::handover::Lent;
 use super::connection::pipeline::{self, Pipelines};
 use super::connection::{Connection, Exchange, Next};
+use super::plain::PlainRoutes;
 use super::session::{Serve, Session};
 use super::{AppState, admit, not_found, problem};
 use actix_http::{HttpService, KeepAlive, Request, Response, ServiceConfig};
@@ -75,6 +76,8 @@ pub struct Listeners {
     pub operators: Option<TcpListener>,
     /// For the protocols of modules.
     pub of_modules: Vec<(TcpListener, Serve)>,
+    /// What is answered before the router.
+    pub plain: Vec<Arc<dyn PlainRoutes>>,
 }
 
 impl Listeners {
@@ -82,6 +85,7 @@ impl Listeners {
     pub fn try_clone(&self) -> io::Result<Self> {
         let of_module = |(listener, serve): &(TcpListener, Serve)| Ok((listener.try_clone()?, serve.clone()));
         Ok(Self {
+            plain: self.plain.clone(),
             clients: self.clients.try_clone()?,
             operators: self.operators.as_ref().map(TcpListener::try_clone).transpose()?,
             of_modules: self.of_modules.iter().map(of_module).collect::<io::Result<_>>()?,
@@ -165,7 +169,7 @@ pub async fn serve_stream<I, S, B>(
     let Ok(http) = http.await else { return };
 
     let config = ServiceConfig::new(KeepAlive::Os, Duration::ZERO, CLOSE_WITHIN, false, None);
-    http(Connection::plain(stream, Rc::new(Pipelines { state, config })), None).await;
+    http(Connection::plain(stream, Rc::new(Pipelines { state, config, plain: Vec::new() })), None).await;
 }
 
 /// Adds the routes. It runs on each worker thread, once for each address.
@@ -180,10 +184,12 @@ pub fn serve(
     configure: Configure,
 ) -> io::Result<Server> {
     let Bounds { workers, connections_max, head_timeout, keep_alive } = *bounds;
+    let Listeners { clients, operators, of_modules, plain } = listeners;
     let certificates = state.security.certificates().cloned();
 
     let connections = |address: SocketAddr, is_for_operators: bool| {
         let (configure, certificates, state) = (configure.clone(), certificates.clone(), state.clone());
+        let plain = plain.clone();
         let of_worker = move || {
             let application = App::new()
                 .app_data(state.clone())
@@ -195,8 +201,10 @@ pub fn serve(
             let http = http_service(application.into_factory(), address, head_timeout, keep_alive.into());
             let config =
                 ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
-            let (certificates, pipelines) =
-                (certificates.clone(), Rc::new(Pipelines { state: state.clone(), config }));
+            let (certificates, pipelines) = (
+                certificates.clone(),
+                Rc::new(Pipelines { state: state.clone(), config, plain: plain.clone() }),
+            );
 
             http.map_ok(move |http| {
                 fn_service(move |stream: TcpStream| {
@@ -215,7 +223,6 @@ pub fn serve(
         move || fn_factory(of_worker.clone())
     };
 
-    let Listeners { clients, operators, of_modules } = listeners;
     let address = clients.local_addr()?;
     let mut server = Server::build()
         .workers(workers)

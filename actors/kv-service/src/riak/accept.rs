@@ -1,6 +1,6 @@
 //! Content negotiation with the `Accept` header (RFC 9110 §12.5.1).
 
-use actix_web::http::header::{self, HeaderMap};
+use ringwork_http::front::plain::Headers;
 
 /// Maximum number of media ranges that are considered; more than any client sends.
 const RANGES_MAX: usize = 64;
@@ -18,8 +18,9 @@ pub(super) struct Accept(Vec<Range>);
 
 impl Accept {
     /// Parses the `Accept` headers.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
-        let texts = headers.get_all(header::ACCEPT).filter_map(|value| value.to_str().ok());
+    pub(super) fn of<'a>(headers: impl Into<Headers<'a>>) -> Self {
+        let texts =
+            headers.into().get_all("accept").filter(|value| value.is_ascii()).flat_map(str::from_utf8);
         Self(texts.flat_map(|text| text.split(',')).filter_map(range).take(RANGES_MAX).collect())
     }
 
@@ -75,6 +76,7 @@ fn range(text: &str) -> Option<Range> {
 mod tests {
     use super::*;
     use actix_web::http::header::HeaderValue;
+    use actix_web::http::header::{self, HeaderMap};
 
     fn accept(text: &str) -> Accept {
         let mut headers = HeaderMap::new();

@@ -84,7 +84,7 @@ fn to_object(path: &str, tag: &str) -> Option<Link> {
 /// Formats the header for an object: a link to `bucket`, followed by `links`. All go into one header, because clients
 /// read only the last of several.
 pub(super) fn header(bucket: &Bucket, links: &[Link]) -> String {
-    let mut text = format!("<{}>; rel=\"up\"", bucket.path());
+    let mut text = ["<", &bucket.path(), ">; rel=\"up\""].concat();
     // Omit the type even in a typed bucket, because clients understand no other form.
     let scheme = if bucket.scheme == Scheme::Old { Scheme::Old } else { Scheme::Buckets };
     for link in links {

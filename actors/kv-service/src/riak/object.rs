@@ -5,17 +5,18 @@ use super::accept::Accept;
 use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
-use super::render::{ResponseParts, View};
+use super::render::View;
 use super::{Riak, TIMEOUT_MAX, value};
 use crate::portable;
 use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::http::StatusCode;
-use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
-use actix_web::web::Payload;
+use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse};
+use ringwork_http::front::budget::COUNTED_BYTES_MIN;
 use ringwork_http::front::input;
+use ringwork_http::front::plain::{Answer, HeaderLines, Headers, ResponseParts};
 use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, Tags};
-use std::str::FromStr;
 
 /// Log filters name the program, not this crate.
 const LOG_TARGET: &str = "ringwork::services::kv::riak::object";
@@ -27,6 +28,25 @@ const ALONE: &str = "x-ringwork-alone";
 /// The number of siblings after a write, if it exceeds `kv.siblings_warn`. It indicates writes without a context.
 const SIBLINGS: &str = "x-ringwork-siblings";
 
+/// What the handlers need of a request, whether it is plain or not.
+#[derive(Clone, Copy)]
+pub(super) struct Head<'a> {
+    pub(super) headers: Headers<'a>,
+    pub(super) query: &'a str,
+}
+
+impl<'a> From<&'a HttpRequest> for Head<'a> {
+    fn from(request: &'a HttpRequest) -> Self {
+        Self { headers: request.headers().into(), query: request.query_string() }
+    }
+}
+
+pub(super) enum Body<'a> {
+    /// It is within all limits.
+    Whole(&'a [u8]),
+    Unread(&'a HttpRequest, Payload),
+}
+
 /// The parsed parts that all object requests have in common.
 pub(super) struct ObjectRequest {
     pub(super) name: ObjectName,
@@ -35,9 +55,14 @@ pub(super) struct ObjectRequest {
 }
 
 impl ObjectRequest {
-    pub(super) fn of(riak: &Riak, request: &HttpRequest, bucket: &Bucket, key: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn of<'a>(
+        riak: &Riak,
+        request: impl Into<Head<'a>>,
+        bucket: &Bucket,
+        key: &[u8],
+    ) -> Result<Self, Fault> {
         let name = bucket.object(key)?;
-        let parameters = Parameters::of(request.query_string())?;
+        let parameters = Parameters::of(request.into().query)?;
         let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
         Ok(Self { name, props, parameters })
     }
@@ -57,12 +82,12 @@ impl ObjectRequest {
 
 pub(super) async fn get(
     riak: &Riak,
-    request: &HttpRequest,
+    request: Head<'_>,
     bucket: &Bucket,
     key: &[u8],
-) -> Result<HttpResponse, Fault> {
+) -> Result<Answer, Fault> {
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
-    let mut conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
+    let mut conditions = value::conditions(request.headers, &asked.name, riak.now_ms())?;
     let got = riak.store.get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
 
     // If one sibling is asked for, its tag stands for the object.
@@ -78,11 +103,16 @@ pub(super) async fn get(
     let view = View { object: &got.object, name: &asked.name, bucket };
     let judged = if got.object.is_dead() { ReadJudgement::Show } else { conditions.judge_read(&got.object) };
     let shown = match judged {
-        ReadJudgement::Show => view.show(&Accept::of(request.headers()), asked.parameters.get("vtag")),
+        ReadJudgement::Show => view.show(&Accept::of(request.headers), asked.parameters.get("vtag")),
         ReadJudgement::NotModified => Ok(view.not_modified()),
         ReadJudgement::Failed(failure) => Err(Fault::precondition(failure)),
     };
-    Ok(marked(shown.and_then(|shown| send(riak, shown)), got.degraded))
+    let answer = shown.and_then(|shown| send(riak, shown));
+    let mut answer = answer.unwrap_or_else(|fault| Answer::Response(fault.response()));
+    if got.degraded {
+        answer.add(DEGRADED, "true");
+    }
+    Ok(answer)
 }
 
 /// Adds the degraded header to the response or error of a read, if the read was degraded.
@@ -105,11 +135,11 @@ pub(super) fn marked_alone(mut response: HttpResponse, alone: bool) -> HttpRespo
 /// Writes an object. Generates a key if none is given.
 pub(super) async fn put(
     riak: &Riak,
-    request: &HttpRequest,
-    payload: Payload,
+    request: Head<'_>,
+    body: Body<'_>,
     bucket: &Bucket,
     key: Option<Vec<u8>>,
-) -> Result<HttpResponse, Fault> {
+) -> Result<Answer, Fault> {
     let is_new = key.is_none();
     let once = client_key(request)?;
     let key = key.unwrap_or_else(|| riak.store.new_key(once.as_deref()));
@@ -120,12 +150,18 @@ pub(super) async fn put(
         return Err(Fault::bad_request("asis is not supported: a put always makes a new version"));
     }
     let return_object = asked.parameters.is("returnbody")?;
-    let accept = Accept::of(request.headers());
-    let headers = request.headers();
+    let accept = Accept::of(request.headers);
+    let headers = request.headers;
 
     // An import sends the metadata that headers cannot carry before the value.
     let described = value::description_bytes(headers)?;
-    let (mut body, _room) = riak.body(request, payload, riak.object_bytes_max + described).await?;
+    let (mut body, _room) = match body {
+        Body::Whole(body) => (Bytes::copy_from_slice(body), None),
+        Body::Unread(request, payload) => {
+            let (body, room) = riak.body(request, payload, riak.object_bytes_max + described).await?;
+            (body, Some(room))
+        }
+    };
     let description = body.split_to(described.min(body.len()));
     let mut content = value::content(headers, body)?;
     if described > 0 {
@@ -149,13 +185,16 @@ pub(super) async fn put(
     let many = Some(done.stored.siblings).filter(|_| done.stored.many_siblings);
     let answer = |mut shown: ResponseParts| {
         if let Some(siblings) = many {
-            shown.headers.push((SIBLINGS.to_owned(), siblings.to_string()));
+            shown.headers.add(SIBLINGS, &siblings.to_string());
         }
         if is_new {
             shown.status = StatusCode::CREATED;
-            shown.headers.push((LOCATION.as_str().to_owned(), bucket.object_path(&key)));
+            shown.headers.add("location", &bucket.object_path(&key));
         }
-        send(riak, shown).map(|response| marked_alone(response, done.alone))
+        if done.alone {
+            shown.headers.add(ALONE, "true");
+        }
+        send(riak, shown)
     };
 
     if let Some(object) = done.stored.object.filter(|_| return_object) {
@@ -173,11 +212,11 @@ pub(super) async fn put(
         }
     }
 
-    answer(ResponseParts {
-        status: StatusCode::NO_CONTENT,
-        headers: Vec::new(),
-        body: actix_web::web::Bytes::new(),
-    })
+    // As in Riak, a success has a type even without a body.
+    let sent = headers.get_all("content-type").next().and_then(|sent| str::from_utf8(sent).ok());
+    let mut headers = HeaderLines::default();
+    headers.add("content-type", sent.unwrap_or("text/plain"));
+    answer(ResponseParts { status: StatusCode::NO_CONTENT, headers, body: Bytes::new() })
 }
 
 pub(super) async fn delete(
@@ -198,22 +237,14 @@ pub(super) async fn delete(
 }
 
 /// The client's idempotency key.
-pub(super) fn client_key(request: &HttpRequest) -> Result<Option<String>, Fault> {
-    input::idempotency_key(request).map_err(|problem| Fault::bad_request(problem.detail()))
+pub(super) fn client_key<'a>(request: impl Into<Head<'a>>) -> Result<Option<String>, Fault> {
+    input::idempotency_key_in(request.into().headers).map_err(|problem| Fault::bad_request(problem.detail()))
 }
 
-fn send(riak: &Riak, shown: ResponseParts) -> Result<HttpResponse, Fault> {
-    let mut response = HttpResponse::build(shown.status);
-    response.insert_header((VARY, "Accept"));
-    for (name, value) in &shown.headers {
-        match (HeaderName::from_str(name), HeaderValue::from_bytes(value.as_bytes())) {
-            (Ok(name), Ok(value)) => _ = response.insert_header((name, value)),
-            // Metadata that was not written over HTTP can have names that are invalid in a header.
-            _ => tracing::debug!(target: LOG_TARGET, name, "a header cannot be shown"),
-        }
+fn send(riak: &Riak, mut shown: ResponseParts) -> Result<Answer, Fault> {
+    shown.headers.add("vary", "Accept");
+    if shown.body.len() < COUNTED_BYTES_MIN {
+        return Ok(Answer::Parts(shown));
     }
-    if shown.body.is_empty() && shown.status != StatusCode::OK {
-        return Ok(response.finish());
-    }
-    Ok(response.body(riak.held(shown.body)?))
+    Ok(Answer::Response(shown.with_body(riak.held(shown.body.clone())?)))
 }

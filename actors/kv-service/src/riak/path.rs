@@ -104,7 +104,8 @@ pub(super) enum Target {
 impl Target {
     /// Parses a raw request path.
     pub(super) fn of(path: &str) -> Result<Self, Fault> {
-        let mut raw: Vec<&str> = path.split('/').skip(1).collect();
+        // For short texts, a list of characters is found faster than one character.
+        let mut raw: Vec<&str> = path.split(['/']).skip(1).collect();
         if raw.len() > 1 && raw.last() == Some(&"") {
             raw.pop();
         }
@@ -169,8 +170,8 @@ impl Bucket {
     pub(super) fn path(&self) -> String {
         let name = encode(&self.name);
         match self.scheme {
-            Scheme::Old => format!("/riak/{name}"),
-            Scheme::Buckets => format!("/buckets/{name}"),
+            Scheme::Old => ["/riak/", &name].concat(),
+            Scheme::Buckets => ["/buckets/", &name].concat(),
             Scheme::Types => format!("/types/{}/buckets/{name}", encode(self.bucket_type.as_bytes())),
         }
     }
@@ -189,6 +190,9 @@ fn text(raw: &str) -> Result<String, Fault> {
 
 /// Percent-decodes a path segment.
 pub(super) fn decode(raw: &str) -> Result<Vec<u8>, Fault> {
+    if !raw.bytes().any(|byte| byte == b'%' || byte == b'+') {
+        return Ok(raw.into());
+    }
     percent::is_valid(raw).then(|| decode_leniently(raw)).ok_or_else(|| {
         Fault::bad_request("the path has a '%' that is not followed by two hexadecimal digits")
     })

@@ -10,10 +10,13 @@ use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
 use memchr::memmem;
 use ringwork_core::ring::KeyHash;
+use ringwork_http::front::plain::{HeaderLines, ResponseParts};
 use ringwork_http::percent;
 use ringwork_kv::content::DEFAULT_CONTENT_TYPE;
 use ringwork_kv::{Content, IndexTerm, Object, ObjectName, Sibling, context};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The header that marks a tombstone.
@@ -22,14 +25,6 @@ pub(super) const DELETED: &str = "x-riak-deleted";
 const YEAR_9999_MS: u64 = 253_370_764_800_000;
 const SIBLINGS_TEXT: &str = "text/plain";
 const SIBLINGS_MULTIPART: &str = "multipart/mixed";
-
-/// The components of a response. Header names are lower case.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct ResponseParts {
-    pub(super) status: StatusCode,
-    pub(super) headers: Vec<(String, String)>,
-    pub(super) body: Bytes,
-}
 
 /// An object with the name and bucket by which the client addressed it.
 #[derive(Clone, Copy)]
@@ -40,8 +35,17 @@ pub(super) struct View<'a> {
 }
 
 impl View<'_> {
-    fn vclock(&self) -> (String, String) {
-        (VCLOCK.to_owned(), context::to_text(&self.object.context(), self.name))
+    fn vclock(&self) -> String {
+        context::to_text(&self.object.context(), self.name)
+    }
+
+    fn version_headers(&self, tag: Option<String>) -> HeaderLines {
+        let mut headers = HeaderLines::default();
+        headers.add(VCLOCK, &self.vclock());
+        if let Some(tag) = tag {
+            headers.add_with("etag", |text| text.extend(["\"", &tag, "\""]));
+        }
+        headers
     }
 
     /// The response to a read, or to a write that returns the object. `vtag` selects one sibling.
@@ -60,18 +64,18 @@ impl View<'_> {
 
     /// 404, with the causal context where there is a tombstone.
     pub(super) fn not_found(&self) -> ResponseParts {
-        let mut headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
+        let mut headers = HeaderLines::default();
+        headers.add("content-type", "text/plain");
         if !self.object.is_empty() {
-            headers.push(self.vclock());
-            headers.push((DELETED.to_owned(), "true".to_owned()));
+            headers.add(VCLOCK, &self.vclock());
+            headers.add(DELETED, "true");
         }
         ResponseParts { status: StatusCode::NOT_FOUND, headers, body: Bytes::from_static(b"not found\n") }
     }
 
     /// 304.
     pub(super) fn not_modified(&self) -> ResponseParts {
-        let mut headers = vec![self.vclock()];
-        headers.extend(self.object.etag().map(|tag| ("etag".to_owned(), format!("\"{tag}\""))));
+        let headers = self.version_headers(self.object.etag());
         ResponseParts { status: StatusCode::NOT_MODIFIED, headers, body: Bytes::new() }
     }
 
@@ -84,8 +88,8 @@ impl View<'_> {
         if !accept.admits(&media_type) {
             return Err(Fault::not_acceptable(&media_type));
         }
-        let mut headers = vec![self.vclock(), ("etag".to_owned(), format!("\"{}\"", sibling.vtag()))];
-        headers.extend(description(content, self.bucket));
+        let mut headers = self.version_headers(Some(sibling.vtag()));
+        describe(content, self.bucket, &mut headers);
         Ok(ResponseParts { status: StatusCode::OK, headers, body: content.value.0.clone() })
     }
 
@@ -93,17 +97,16 @@ impl View<'_> {
         let Some(form) = accept.best(&[SIBLINGS_TEXT, SIBLINGS_MULTIPART]) else {
             return Err(Fault::not_acceptable("several siblings, as multipart/mixed or as text/plain"));
         };
-        let mut headers = vec![self.vclock()];
-        headers.extend(self.object.etag().map(|tag| ("etag".to_owned(), format!("\"{tag}\""))));
-        headers.extend(self.object.last_modified_ms().map(|ms| ("last-modified".to_owned(), date(ms))));
+        let mut headers = self.version_headers(self.object.etag());
+        self.object.last_modified_ms().inspect(|ms| add_last_modified(*ms, &mut headers));
         let body = if form == SIBLINGS_TEXT {
-            headers.push(("content-type".to_owned(), SIBLINGS_TEXT.to_owned()));
+            headers.add("content-type", SIBLINGS_TEXT);
             let mut text = "Siblings:\n".to_owned();
             self.object.sorted_siblings().for_each(|sibling| text.push_str(&(sibling.vtag() + "\n")));
             text.into()
         } else {
             let boundary = self.boundary();
-            headers.push(("content-type".to_owned(), format!("{SIBLINGS_MULTIPART}; boundary={boundary}")));
+            headers.add("content-type", &format!("{SIBLINGS_MULTIPART}; boundary={boundary}"));
             self.multipart(&boundary)
         };
         Ok(ResponseParts { status: StatusCode::MULTIPLE_CHOICES, headers, body })
@@ -143,10 +146,11 @@ impl View<'_> {
     /// The headers of one sibling in a multipart response.
     fn head_of(&self, sibling: &Sibling<'_>) -> Vec<u8> {
         let content = sibling.content;
-        let mut headers = description(content, self.bucket);
-        headers.push(("etag".to_owned(), sibling.vtag()));
+        let mut headers = HeaderLines::default();
+        describe(content, self.bucket, &mut headers);
+        headers.add("etag", &sibling.vtag());
         if content.deleted {
-            headers.push((DELETED.to_owned(), "true".to_owned()));
+            headers.add(DELETED, "true");
         }
         let lines = headers.iter().map(|(name, value)| format!("{}: {value}\r\n", titled(name)));
         (lines.collect::<String>() + "\r\n").into_bytes()
@@ -154,7 +158,7 @@ impl View<'_> {
 
     /// Renders each sibling as a part of a response with several objects, including its location and causal context.
     pub(super) fn parts(&self) -> Vec<Vec<u8>> {
-        let (_, vclock) = self.vclock();
+        let vclock = self.vclock();
         let place = self.bucket.object_path(self.name.key());
         let head = format!("X-Riak-Vclock: {vclock}\r\nLocation: {place}\r\n");
         self.object
@@ -189,27 +193,23 @@ pub(super) fn in_parts(parts: &[Vec<u8>]) -> (String, Vec<u8>) {
     (boundary, body)
 }
 
-fn media_type(content: &Content) -> String {
+fn media_type(content: &Content) -> Cow<'_, str> {
     let content_type = match content.content_type.as_str() {
         "" => DEFAULT_CONTENT_TYPE,
         given => given,
     };
     match &content.charset {
-        Some(charset) => format!("{content_type}; charset={charset}"),
-        None => content_type.to_owned(),
+        Some(charset) => format!("{content_type}; charset={charset}").into(),
+        None => content_type.into(),
     }
 }
 
-/// The headers that describe a value.
-fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
-    let mut headers = vec![
-        ("content-type".to_owned(), media_type(content)),
-        ("last-modified".to_owned(), date(content.modified.milliseconds())),
-        ("link".to_owned(), link::header(bucket, &content.links)),
-    ];
-    headers.extend(
-        content.content_encoding.iter().map(|encoding| ("content-encoding".to_owned(), encoding.clone())),
-    );
+/// Adds the headers that describe a value.
+fn describe(content: &Content, bucket: &Bucket, headers: &mut HeaderLines) {
+    headers.add("content-type", &media_type(content));
+    add_last_modified(content.modified.milliseconds(), headers);
+    headers.add("link", &link::header(bucket, &content.links));
+    content.content_encoding.iter().for_each(|encoding| headers.add("content-encoding", encoding));
 
     // Different names can become the same header, for example `Owner` and `owner`. It then has all their values.
     let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -223,8 +223,7 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
         };
         values.entry(header_name(INDEX, &entry.field)).or_default().push(term);
     }
-    headers.extend(values.into_iter().map(|(name, values)| (name, one_line(&values.join(", ")))));
-    headers
+    values.iter().for_each(|(name, values)| headers.add(name, &one_line(&values.join(", "))));
 }
 
 /// A name that was not written over HTTP may have characters that a header cannot have. It is percent-encoded then.
@@ -242,8 +241,12 @@ fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-fn date(ms: u64) -> String {
-    HttpDate::from(UNIX_EPOCH + Duration::from_millis(ms.min(YEAR_9999_MS))).to_string()
+fn date(ms: u64) -> HttpDate {
+    (UNIX_EPOCH + Duration::from_millis(ms.min(YEAR_9999_MS))).into()
+}
+
+fn add_last_modified(ms: u64, headers: &mut HeaderLines) {
+    headers.add_with("last-modified", |text| _ = write!(text, "{}", date(ms)));
 }
 
 /// Converts a header name to title case.
@@ -289,8 +292,8 @@ mod tests {
     }
 
     fn header<'a>(shown: &'a ResponseParts, name: &str) -> Option<&'a str> {
-        let mut found = shown.headers.iter().filter(|(known, _)| known == name);
-        let value = found.next().map(|(_, value)| value.as_str());
+        let mut found = shown.headers.iter().filter(|(known, _)| *known == name);
+        let value = found.next().map(|(_, value)| value);
         assert!(found.next().is_none(), "{name} stands twice");
         value
     }
@@ -394,6 +397,6 @@ mod tests {
 
     #[test]
     fn an_out_of_range_date_is_clamped() {
-        assert_eq!(date(u64::MAX), "Fri, 01 Jan 9999 00:00:00 GMT");
+        assert_eq!(date(u64::MAX).to_string(), "Fri, 01 Jan 9999 00:00:00 GMT");
     }
 }

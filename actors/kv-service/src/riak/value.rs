@@ -4,9 +4,10 @@
 use super::fault::Fault;
 use super::link;
 use crate::portable;
-use actix_web::http::header::{self, HeaderMap, HeaderValue, HttpDate};
+use actix_web::http::header::{self, HttpDate};
 use actix_web::web::Bytes;
 use ringwork_core::clock::dotted::CausalContext;
+use ringwork_http::front::plain::Headers;
 use ringwork_kv::{Blob, Conditions, Content, IndexEntry, ObjectName, Tags, context};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,13 +19,13 @@ pub(super) const INDEX: &str = "x-riak-index-";
 pub(super) const VCLOCK: &str = "x-riak-vclock";
 const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
 
-fn text<'a>(name: &str, value: &'a HeaderValue) -> Result<&'a str, Fault> {
-    std::str::from_utf8(value.as_bytes())
+fn text<'a>(name: &str, value: &'a [u8]) -> Result<&'a str, Fault> {
+    std::str::from_utf8(value)
         .map_err(|_| Fault::bad_request(format!("the header {} is neither ASCII nor UTF-8", shown(name))))
 }
 
 /// The text of a header that may occur at most once.
-fn optional<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Fault> {
+fn optional<'a>(headers: Headers<'a>, name: &str) -> Result<Option<&'a str>, Fault> {
     let mut values = headers.get_all(name);
     match (values.next(), values.next()) {
         (Some(value), None) => text(name, value).map(Some),
@@ -43,7 +44,8 @@ fn shown(name: &str) -> &str {
 }
 
 /// Parses the value of a write with its metadata.
-pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault> {
+pub(super) fn content<'a>(headers: impl Into<Headers<'a>>, body: Bytes) -> Result<Content, Fault> {
+    let headers = headers.into();
     let is_described = description_bytes(headers)? > 0;
     let named = if is_described { portable::DESCRIBED_TYPE } else { header::CONTENT_TYPE.as_str() };
     let announced = optional(headers, named)?.filter(|text| !text.trim().is_empty());
@@ -53,20 +55,20 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
     content.content_encoding = optional(headers, header::CONTENT_ENCODING.as_str())?
         .filter(|text| !text.is_empty())
         .map(str::to_owned);
-    for (name, value) in headers {
-        let name = name.as_str();
+    for (name, value) in headers.iter().filter(|(name, _)| name.starts_with(['x', 'X'])) {
+        let name = &name.to_ascii_lowercase();
         if let Some(entry) = name.strip_prefix(META) {
             if content.metadata.insert(entry.to_owned(), text(name, value)?.to_owned()).is_some() {
                 return Err(twice(name));
             }
         } else if let Some(field) = name.strip_prefix(INDEX) {
             let empty_term = (value.is_empty() && field.ends_with("_bin")).then_some(&[][..]);
-            for term in terms(value.as_bytes()).chain(empty_term) {
+            for term in terms(value).chain(empty_term) {
                 content.indexes.insert(IndexEntry::parse(field, term)?);
             }
         }
     }
-    for value in headers.get_all(header::LINK) {
+    for value in headers.get_all("link") {
         content.links.extend(link::parse(text("link", value)?)?);
     }
     content.check()?;
@@ -74,7 +76,7 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
 }
 
 /// The length of the JSON that an import puts before the value; 0 if there is none.
-pub(super) fn description_bytes(headers: &HeaderMap) -> Result<usize, Fault> {
+pub(super) fn description_bytes(headers: Headers<'_>) -> Result<usize, Fault> {
     // JSON can take six bytes for one.
     let (name, max) = (portable::DESCRIPTION_BYTES, 7 * ringwork_kv::limits::DESCRIPTION_BYTES_MAX);
     let bytes =
@@ -123,14 +125,23 @@ pub(super) fn media_type(announced: &str) -> (String, Option<String>) {
 }
 
 /// The causal context that the client sent, if any.
-pub(super) fn seen(headers: &HeaderMap, name: &ObjectName) -> Result<Option<CausalContext>, Fault> {
+pub(super) fn seen<'a>(
+    headers: impl Into<Headers<'a>>,
+    name: &ObjectName,
+) -> Result<Option<CausalContext>, Fault> {
+    let headers = headers.into();
     let handed = optional(headers, VCLOCK)?.map(str::trim).filter(|text| !text.is_empty());
     Ok(handed.map(|text| context::from_text(text, name)).transpose()?)
 }
 
 /// Parses the conditions of a request at the time `now_ms`. An invalid date is ignored, as RFC 9110 requires. So is an
 /// `If-Modified-Since` in the future, because the client cannot have read the object at that time.
-pub(super) fn conditions(headers: &HeaderMap, name: &ObjectName, now_ms: u64) -> Result<Conditions, Fault> {
+pub(super) fn conditions<'a>(
+    headers: impl Into<Headers<'a>>,
+    name: &ObjectName,
+    now_ms: u64,
+) -> Result<Conditions, Fault> {
+    let headers = headers.into();
     let if_not_modified = optional(headers, IF_NOT_MODIFIED)?.map(str::trim);
     let conditions = Conditions {
         if_match: tags(headers, header::IF_MATCH.as_str())?,
@@ -147,7 +158,7 @@ pub(super) fn conditions(headers: &HeaderMap, name: &ObjectName, now_ms: u64) ->
     Ok(conditions)
 }
 
-fn tags(headers: &HeaderMap, name: &str) -> Result<Option<Tags>, Fault> {
+fn tags(headers: Headers<'_>, name: &str) -> Result<Option<Tags>, Fault> {
     let mut found = Vec::new();
     for value in headers.get_all(name) {
         for tag in text(name, value)?.split(',').map(str::trim).filter(|tag| !tag.is_empty()) {
@@ -159,7 +170,8 @@ fn tags(headers: &HeaderMap, name: &str) -> Result<Option<Tags>, Fault> {
         }
     }
     // An empty `If-Match` must not make a write unconditional.
-    let is_given = !found.is_empty() || name == header::IF_MATCH.as_str() && headers.contains_key(name);
+    let is_given =
+        !found.is_empty() || name == header::IF_MATCH.as_str() && headers.get_all(name).next().is_some();
     Ok(is_given.then_some(Tags::OneOf(found)))
 }
 
@@ -172,6 +184,7 @@ fn second(date: Option<&str>) -> Option<u64> {
 mod tests {
     use super::*;
     use actix_web::http::header::HeaderName;
+    use actix_web::http::header::{HeaderMap, HeaderValue};
     use proptest::prelude::*;
     use ringwork_kv::IndexTerm;
     use std::str::FromStr;

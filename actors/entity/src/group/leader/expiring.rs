@@ -33,6 +33,12 @@ impl Expiring {
         }
     }
 
+    /// Whether a receipt above the horizon may exist. Most calls are no repeats, and this saves them a search.
+    pub(super) fn may_have(&self, row: &Bytes) -> bool {
+        self.last_unlisted.get(&row[0]).is_some_and(|last| row <= last)
+            || rows::id_of(row).is_none_or(|id| self.listed.contains(&id))
+    }
+
     /// Takes the rows between `horizon` and `end`, which are of one kind. `None` if the store has to be searched.
     pub(super) fn take(&mut self, horizon: &Bytes, end: &Bytes, most: usize) -> Option<Vec<Bytes>> {
         let kind = end[0];

@@ -85,6 +85,9 @@ impl Leader {
         };
 
         let horizon = &self.receipts.horizons[&row[0]];
+        if row[0] == CALL_RECEIPT && row > *horizon && !self.pending.expiring.may_have(&row) {
+            return Ok(None);
+        }
         match self.pending.get(&row)? {
             None if row <= *horizon && !planted(Mutant::RunForgottenCall) => {
                 Err(Fault::ReceiptExpired(rows::id_of(horizon).unwrap_or_default()))

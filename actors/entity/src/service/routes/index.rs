@@ -1,6 +1,6 @@
 //! The route of an index: `GET /NAME/INDEX`, with the selection in the query.
 
-use super::{TIMEOUT, TIMEOUT_MS_MAX, response};
+use super::{TIMEOUT, TIMEOUT_MS_MAX, response, success};
 use crate::call::client::WITHIN_MAX;
 use crate::call::entity::{Index, Value};
 use crate::call::fields::whole;
@@ -112,7 +112,8 @@ impl IndexRoute {
         let within = query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)?.map(Duration::from_millis);
         selection.within = within.unwrap_or(state.request_timeout.min(WITHIN_MAX));
 
-        response(selection.run().await.and_then(self.json).map_err(admin::of_a_read)?, false, false)
+        success(selection.run().await.and_then(self.json).map_err(admin::of_a_read)?, false, false)
+            .map(response)
     }
 
     pub(super) fn describe(&self, entity: &str, api: &mut Api) {

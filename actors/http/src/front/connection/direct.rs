@@ -1,11 +1,14 @@
 //! Serves a connection without the HTTP library's dispatcher, for as long as it has only simple requests for keys. Each
 //! head is then parsed once. The requests go to the same application, so admission and permissions are the same. At the
-//! first other request the library takes the connection over, and keeps it.
+//! first other request the library takes the connection over, and keeps it. [Plain](crate::front::plain)
+//! requests take a shorter way still.
 
-use super::head::{self, Reading, Simple};
+use super::head::{self, NotPlain, Reading, Simple};
 use super::pipeline::{self, Key, Pipelines};
 use super::{Connection, HELD_BYTES_MAX};
+use crate::front::admission::PlainAdmission;
 use crate::front::listener::CLOSE_WITHIN;
+use crate::front::plain::Answer;
 use actix_http::h1::Codec;
 use actix_http::{ConnectionType, HttpMessage, KeepAlive, Request, Response, StatusCode};
 use actix_web::body::BoxBody;
@@ -21,6 +24,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 const READ_BYTES: usize = 8 * 1024;
+/// A request with more is not plain. The space for them is part of each connection.
+const PLAIN_HEADERS_MAX: usize = 20;
 /// Many clients send the body a moment after the head. Slower ones are left to the library and its timeouts.
 const REST_WITHIN: Duration = Duration::from_millis(20);
 
@@ -61,6 +66,15 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 break;
             }
 
+            let mut served = self.serve_plain(&pipelines, &mut codec).await?;
+            if served == Err(NotPlain::Part) && !self.ended {
+                alarm.within(REST_WITHIN, self.fill()).await.transpose()?;
+                served = self.serve_plain(&pipelines, &mut codec).await?;
+            }
+            if served.is_ok() {
+                continue;
+            }
+
             let Some(first) =
                 alarm.within(REST_WITHIN, self.read_simple(&pipelines)).await.transpose()?.flatten()
             else {
@@ -82,6 +96,50 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
 
         alarm.within(CLOSE_WITHIN, self.close()).await;
         Ok(Next::Nobody)
+    }
+
+    async fn serve_plain(
+        &mut self,
+        pipelines: &Pipelines,
+        codec: &mut Codec,
+    ) -> io::Result<Result<(), NotPlain>> {
+        let segment = head::first_segment(&self.buffered);
+        let routes = pipelines.plain.iter().find(|routes| routes.has_segment(segment));
+        let Some(routes) = routes.filter(|_| PlainAdmission::is_possible(&pipelines.state, &self.exchange))
+        else {
+            return Ok(Err(NotPlain::Other));
+        };
+
+        // The request borrows these bytes, and the connection reads on meanwhile.
+        let bytes = std::mem::take(&mut self.buffered);
+        let answered = 'answered: {
+            let mut headers = [const { MaybeUninit::uninit() }; PLAIN_HEADERS_MAX];
+            let request = match head::read_plain(&bytes, &mut headers) {
+                Ok(request) => request,
+                Err(why) => break 'answered Err(why),
+            };
+            let Some((admission, mut work)) =
+                PlainAdmission::of(&pipelines.state, &request).zip(routes.answer(&request))
+            else {
+                break 'answered Err(NotPlain::Other);
+            };
+            let mut answer = self.while_writing(work.as_mut()).await?;
+            Ok((admission.end(routes.module(), &request, &mut answer), answer))
+        };
+
+        let later = std::mem::replace(&mut self.buffered, bytes);
+        let (_sending, answer) = match answered {
+            Ok(answered) => answered,
+            Err(why) => return Ok(Err(why)),
+        };
+        self.consume(self.buffered.len());
+        self.buffered.extend_from_slice(&later);
+
+        match answer {
+            Answer::Parts(parts) => parts.write(&pipelines.config, &mut self.exchange.output.borrow_mut()),
+            Answer::Response(response) => Box::pin(self.answer(codec, response.into())).await?,
+        }
+        self.flush().await.map(Ok)
     }
 
     /// Reads through the stack, so that a connection takes only as much memory as it has sent.

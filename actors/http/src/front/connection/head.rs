@@ -2,6 +2,7 @@
 //! a specific error. Three unambiguous cases are corrected instead: unencoded characters in the target, offers to
 //! upgrade to an unsupported protocol, and an empty POST in HTTP/1.0 without a length.
 
+use crate::front::plain::{Headers, PlainRequest};
 use crate::front::problem::{Problem, quoted};
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode, Uri, Version};
@@ -21,6 +22,8 @@ const NAME_BYTES_MAX: usize = u16::MAX as usize;
 const TARGET_BYTES_MAX: usize = u16::MAX as usize - 1;
 /// A longer body is not read before its request is admitted.
 const SIMPLE_BODY_BYTES_MAX: u64 = 64 * 1024;
+/// A longer body counts toward the budget of memory.
+const PLAIN_BODY_BYTES_MAX: u64 = crate::front::budget::COUNTED_BYTES_MIN as u64 - 1;
 
 /// How the body that follows a head ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,6 +109,63 @@ pub(super) fn read_simple<Key>(bytes: &[u8], key_of: impl FnOnce(&str) -> Option
         Some(body) => *request.payload() = Bytes::copy_from_slice(body).into(),
     }
     Simple::Whole(key, request, length)
+}
+
+/// The first segment of the path, without parsing the head. It is only a guess.
+pub(super) fn first_segment(bytes: &[u8]) -> &[u8] {
+    bytes.split(|byte| *byte == b'/').nth(1).unwrap_or_default()
+}
+
+/// Why the bytes are no [plain](crate::front::plain) request.
+#[derive(PartialEq, Eq)]
+pub(super) enum NotPlain {
+    Part,
+    Other,
+}
+
+pub(super) fn read_plain<'headers, 'bytes: 'headers>(
+    bytes: &'bytes [u8],
+    headers: &'headers mut [MaybeUninit<Header<'bytes>>],
+) -> Result<PlainRequest<'headers>, NotPlain> {
+    let mut parsed = Request::new(&mut []);
+    let (body, announced) = match parse(&mut parsed, bytes, headers) {
+        Ok(Reading::Whole(Head {
+            bytes: head,
+            body: Body::Bytes(length @ ..=PLAIN_BODY_BYTES_MAX),
+            instead: None,
+        })) => (&bytes[head..], length as usize),
+        Ok(Reading::Part) => return Err(NotPlain::Part),
+        _ => return Err(NotPlain::Other),
+    };
+    let method = match (parsed.method, parsed.version) {
+        (Some("GET"), Some(1)) => Method::GET,
+        (Some("PUT"), Some(1)) => Method::PUT,
+        (Some("POST"), Some(1)) => Method::POST,
+        _ => return Err(NotPlain::Other),
+    };
+
+    let is_special = |Header { name, value }: &Header<'_>| {
+        ["authorization", "expect", "origin"].iter().any(|special| name.eq_ignore_ascii_case(special))
+            || name.eq_ignore_ascii_case("connection") && !value.eq_ignore_ascii_case(b"keep-alive")
+    };
+    // The library has rules of its own for other characters, such as `#`.
+    let target =
+        parsed.path.filter(|target| target.starts_with('/') && is_usual(target)).ok_or(NotPlain::Other)?;
+    if body.len() > announced || parsed.headers.iter().any(is_special) {
+        return Err(NotPlain::Other);
+    }
+    if body.len() < announced {
+        return Err(NotPlain::Part);
+    }
+
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    Ok(PlainRequest { method, path, query, headers: Headers::of(parsed.headers), body })
+}
+
+/// Whether a target has only characters that are valid in paths and in queries.
+fn is_usual(target: &str) -> bool {
+    let is_valid = |byte| matches!(byte, b'!' | b'$'..=b';' | b'=' | b'?'..=b'Z' | b'_' | b'a'..=b'z' | b'~');
+    target.bytes().all(is_valid)
 }
 
 fn simple_request(parsed: &Request<'_, '_>, bytes: &[u8]) -> Option<actix_http::Request> {

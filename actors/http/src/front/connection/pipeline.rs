@@ -8,6 +8,7 @@
 use super::Exchange;
 use super::head::{self, Simple};
 use crate::front::AppState;
+use crate::front::plain::PlainRoutes;
 use actix_http::h1::{Codec, Message};
 use actix_http::{
     ConnectionType, HttpMessage, Request, Response, ResponseHead, ServiceConfig, StatusCode, Version,
@@ -21,6 +22,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 use tokio_util::codec::{Decoder, Encoder};
 
@@ -36,6 +38,7 @@ pub(super) type Key = (usize, Vec<u8>);
 pub(crate) struct Pipelines {
     pub(crate) state: web::Data<AppState>,
     pub(crate) config: ServiceConfig,
+    pub(crate) plain: Vec<Arc<dyn PlainRoutes>>,
 }
 
 /// Requests that run together with the next one that the library gets.
