@@ -23,4 +23,5 @@ if [ $# -eq 0 ]; then
   tests/clients/node
   tests/clients/nginx
 fi
+cargo build --workspace --profile test --config .cargo/optimized.toml --features entities --example bank
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"

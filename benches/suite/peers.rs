@@ -54,11 +54,11 @@ const ROWS: [Row; 10] = [
     row("append, pipelined", Work::Append, DEPTH, Protocol::Http, Some((REDIS, 2.2))),
     row("append, in batches", Work::Append, DEPTH, Protocol::HttpBatch, Some((REDIS, 1.0))),
     row("read 20 messages", Work::Page, 1, Protocol::Http, Some((REDIS, 2.2))),
-    row("put, HTTP", Work::Put, 1, Protocol::Http, None),
+    row("put, HTTP", Work::Put, 1, Protocol::Http, Some((REDIS, 2.0))),
     row("put, HTTP, pipelined", Work::Put, DEPTH, Protocol::Http, Some((NATS, 1.0))),
     row("put, protocol buffers", Work::Put, 1, Protocol::Protobuf, Some((REDIS, 2.2))),
     row("put, protocol buffers, pipelined", Work::Put, DEPTH, Protocol::Protobuf, Some((NATS, 1.0))),
-    row("get from one copy, HTTP", Work::Get, 1, Protocol::Http, None),
+    row("get from one copy, HTTP", Work::Get, 1, Protocol::Http, Some((REDIS, 2.8))),
     row("get from one copy, protocol buffers", Work::Get, 1, Protocol::Protobuf, Some((REDIS, 2.2))),
 ];
 
@@ -127,7 +127,7 @@ fn compare(table: &mut Table, what: &str, bar: f64, ours: &[Measured], other: &[
         format!("{cpu_us:.1} µs and {wake_ups:.2} wake-ups")
     };
     let remark = format!("{} against {}", shown(ours), shown(other));
-    table.row(what, Bar::Most(bar, 1.0), ratio.unwrap_or(f64::NAN), "×", remark);
+    table.row(what, Bar::Most(bar, bar.min(1.0)), ratio.unwrap_or(f64::NAN), "×", remark);
 }
 
 fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_mb: f64) {
@@ -136,6 +136,20 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
         compare(table, &format!("{}, against {}", row.what, NAMES[peer]), bar, &cost[0], &cost[peer]);
         if peer != NATS && !cost[NATS].is_empty() {
             compare(table, &format!("{}, against NATS", row.what), 1.0, &cost[0], &cost[NATS]);
+        }
+
+        let is_protobuf =
+            |other: &Row| (other.work, other.protocol, other.depth) == (row.work, Protocol::Protobuf, 1);
+        if let Some(other) =
+            ROWS.iter().position(is_protobuf).filter(|_| (row.protocol, row.depth) == (Protocol::Http, 1))
+        {
+            compare(
+                table,
+                &format!("{}, against protocol buffers", row.what),
+                1.2,
+                &cost[0],
+                &costs[other][0],
+            );
         }
 
         let is_single =

@@ -2,7 +2,7 @@
 
 use awc::ws::{Frame, Message};
 use futures_util::{SinkExt, StreamExt};
-use ringwork_test_support::client::{Answer, Client, ask, chunk};
+use ringwork_test_support::client::{Answer, Client, JSON, ask, ask_both_ways, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::wait_until;
@@ -118,6 +118,62 @@ fn routes_check_their_input() {
     assert_eq!(operation["responses"]["200"]["content"]["application/json"]["schema"]["type"], "integer");
     let declined = &operation["responses"]["409"]["content"]["application/problem+json"]["schema"];
     assert_eq!(declined["properties"]["error"]["type"], "string");
+}
+
+#[test]
+fn plain_calls_answer_alike() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let nodes = directories.each_ref().map(|directory| launch(directory.path()).attempt().unwrap());
+    let (deposit, once) = ("/accounts/a+%2F/deposit", [JSON, ("Idempotency-Key", "k")]);
+
+    for (request, status) in [
+        (("POST", deposit, &[JSON][..], r#"{"cents": 1}"#), 200),
+        (("POST", deposit, &once, r#"{"cents": 2}"#), 200),
+        (("POST", deposit, &once, "\u{feff}{\"cents\":2}"), 200),
+        (("POST", deposit, &[JSON], r#"{"cents": 1, "dollars": 1}"#), 400),
+        (("POST", deposit, &[JSON], "[1]"), 400),
+        (("POST", deposit, &[JSON], ""), 400),
+        (("POST", deposit, &[("content-type", "text/plain")], r#"{"cents": 1}"#), 415),
+        (("PUT", deposit, &[JSON], r#"{"cents": 1}"#), 405),
+        (("POST", "/accounts/bob/withdraw", &[JSON], r#"{"cents": 1}"#), 409),
+        (("GET", "/accounts/a%2B%2f/balance", &[], ""), 200),
+        (("GET", "/accounts/bob/balance?w=1", &[], ""), 400),
+    ] {
+        assert_eq!(
+            ask_both_ways(nodes.each_ref().map(|it| it.address), request, &[]).status,
+            status,
+            "{request:?}"
+        );
+    }
+    assert_eq!(nodes[0].ask("GET", "/accounts/a+%2F/balance", "").body, "3");
+}
+
+#[test]
+fn the_first_nodes_decide_the_number_of_groups() {
+    let groups = |node: &RunningNode| {
+        let status: Value = serde_json::from_str(&run(node, "entities status --json").unwrap()).unwrap();
+        status["groups"].as_array().unwrap().len()
+    };
+    let has_all = |node: &RunningNode| {
+        (0..40).all(|key| node.ask("GET", &format!("/probes/{key}/count"), "").body == "1")
+    };
+
+    let mut cluster = cluster_of(LEDGER, &["cluster.ring_size=270"]);
+    (0..40)
+        .for_each(|key| assert_eq!(change(cluster.node(key % 3), &key.to_string(), 1, json!([])).body, "1"));
+    cluster.kill(1);
+    cluster.start_again(1);
+    assert!(has_all(cluster.node(1)));
+    cluster.wait_settled();
+    assert_eq!(groups(cluster.node(1)), 270);
+
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().join("backups").display().to_string();
+    run(cluster.node(0), &format!("backup {backups}")).unwrap();
+    let single = launch(directory.path()).set(&["cluster.ring_size=270"]).attempt().unwrap();
+    run(&single, &format!("restore {backups}")).unwrap();
+    assert!(has_all(&single));
+    assert_eq!(groups(&single), 256);
 }
 
 #[test]

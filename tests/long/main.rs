@@ -10,6 +10,7 @@
 mod disks;
 
 mod deaths;
+mod fifty;
 mod kv_listing;
 mod large;
 mod listing;

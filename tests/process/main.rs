@@ -16,5 +16,7 @@ mod endings;
 mod logs;
 mod modules;
 mod operating;
+mod plain;
 mod replication;
+mod ring_sizes;
 mod solr;

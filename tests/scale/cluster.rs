@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub(crate) const VALUE_BYTES: usize = 100;
-const JOINS_AT_A_TIME: u16 = 200;
+/// Up to 256 nodes can wait to join.
+const JOINS_AT_A_TIME: u16 = 255;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const SETTLED_WITHIN: Duration = Duration::from_secs(300);
 

@@ -82,6 +82,8 @@ pub(crate) async fn measure(cluster: &Cluster, heap_bytes_before: f64) -> Vec<(S
     costs.push(memory("memory when idle"));
 
     for kind in [Kind::Kv, Kind::Entity] {
+        // The first one also finds the leaders that have moved.
+        cluster.query(kind, 50).await;
         count(cluster, &format!("{kind:?}, a node's share of a query"), nodes, cluster.query(kind, 50)).await;
     }
     costs

@@ -4,6 +4,7 @@
 use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
@@ -22,6 +23,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// It bounds the answers that wait to be merged.
+const NODES_AT_A_TIME: usize = 32;
 /// The number of searches that this process has received.
 pub(super) static SEARCHES: Counter = Counter::new();
 /// How long to wait for a node that has just received an index or a partition.
@@ -124,10 +127,12 @@ impl Searcher {
                 let answer = self.ask_for(part.node, part.of(&each), &details, ends);
                 self.unless_silent(answer, part, &each, &passed_over)
             });
-            let answers = join_all(answers).await;
+            let mut answers = stream::iter(Vec::from_iter(answers)).buffered(NODES_AT_A_TIME);
 
             wanted = uncovered;
-            for (part, answer) in asked.iter().zip(answers) {
+            let mut failed = Vec::new();
+            for part in &asked {
+                let answer = answers.next().await.flatten();
                 let left = match answer {
                     Some(Ok(Answer::Found(mut one))) => {
                         let left = std::mem::take(&mut one.unready);
@@ -142,10 +147,13 @@ impl Searcher {
                     _ => part.partitions.clone(),
                 };
                 for partition in left {
-                    passed_over.insert((part.source, part.node, partition));
+                    failed.push((part.source, part.node, partition));
                     wanted.push((part.source, partition));
                 }
             }
+            drop(answers);
+            passed_over.extend(failed);
+
             if wanted.is_empty() {
                 return Ok(found);
             }

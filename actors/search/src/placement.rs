@@ -6,7 +6,7 @@ use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::listing::plan::Holders;
 use ringwork_core::module::page::KeyPartitions;
 use ringwork_core::ring::RingSize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// The vnodes that feed the index of a node, with the partitions whose keys they feed. `holds` says which partitions
 /// the node has.
@@ -58,17 +58,19 @@ pub fn plan(
     }
     let mut plan = Plan::default();
     let mut left: BTreeSet<Partition> = wanted.iter().copied().collect();
-    while !left.is_empty() {
-        // The own node first, which costs no message, then the one that can answer most.
-        let share = |partitions: &[Partition]| partitions.iter().filter(|of| left.contains(of)).count();
-        let best = able.iter().max_by_key(|(node, partitions)| {
-            let share = share(partitions);
-            (share > 0 && **node == own, share)
-        });
-        let Some((node, partitions)) = best.filter(|(_, partitions)| share(partitions) > 0) else { break };
-        let part: Vec<Partition> = partitions.iter().copied().filter(|of| left.contains(of)).collect();
-        left.retain(|of| !part.contains(of));
-        plan.parts.push((*node, part));
+
+    // The own node first, which costs no message, then the one that can answer most. Shares only shrink, so it is
+    // enough to count that of the best node again.
+    let mut best =
+        BinaryHeap::from_iter(able.into_iter().map(|(node, part)| (node == own, part.len(), node, part)));
+    while let Some((is_own, share, node, mut part)) = best.pop() {
+        part.retain(|of| left.contains(of));
+        if part.len() == share {
+            part.iter().for_each(|of| _ = left.remove(of));
+            plan.parts.push((node, part));
+        } else if !part.is_empty() {
+            best.push((is_own, part.len(), node, part));
+        }
     }
     plan.uncovered = left.into_iter().collect();
     plan

@@ -60,7 +60,7 @@ async fn costs(suite: &Suite, ours: &Cluster<'_>, table: &mut Table) -> Outcome 
     }
 
     let rounds = in_turn(suite, &loads).await?;
-    compare(table, "a call, against etcd's put", 1.0, &rounds[0], &rounds[1]);
+    compare(table, "a call, against etcd's put", 0.4, &rounds[0], &rounds[1]);
     compare(table, "a call, against kv's put", 2.5, &rounds[0], &rounds[2]);
     for (what, rounds) in
         [("calls", &rounds[0]), ("etcd's puts", &rounds[1]), ("calls for one key", &rounds[3])]

@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpStream};
 pub const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// An HTTP response from a node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Answer {
     pub status: u16,
     /// The status line and all headers, in lower case.
@@ -50,6 +50,32 @@ pub fn ask(
     // The node has finished with the request when it closes the connection.
     client.into_connection()?.read_to_end(&mut Vec::new()).ok()?;
     Some(answer)
+}
+
+/// Sends a request as a plain one to the first node, and through the router to the second. The answers must be equal,
+/// except for the values of the headers that `vary`.
+pub fn ask_both_ways(
+    nodes: [SocketAddr; 2],
+    (method, path, headers, body): (&str, &str, &[(&str, &str)], &str),
+    vary: &[&str],
+) -> Answer {
+    let plain = Client::of(nodes[0]).ask(method, path, headers, body).unwrap();
+    // No plain request has this header.
+    let headers = [headers, &[("origin", "http://node")]].concat();
+    let routed = Client::of(nodes[1]).ask(method, path, &headers, body).unwrap();
+
+    let varies = |name| ["date", "x-request-id"].contains(&name) || vary.contains(&name);
+    let [one, other] = [&plain, &routed].map(|answer| {
+        let shown = answer
+            .head
+            .lines()
+            .map(|line| line.split(':').next().filter(|name| varies(*name)).unwrap_or(line));
+        let mut lines = Vec::from_iter(shown);
+        lines.sort_unstable();
+        (lines, &answer.body)
+    });
+    assert_eq!(one, other, "{method} {path} {headers:?}");
+    plain
 }
 
 /// A client that reconnects after a connection failure.

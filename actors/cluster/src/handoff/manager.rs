@@ -154,10 +154,8 @@ pub struct HandoffManager {
     clearing: BTreeSet<Partition>,
     /// Offers that wait for the end of a transfer in the other direction.
     crossed: Vec<Offered>,
-    /// The last state and availability that were processed. They are kept because the stamp of a large state takes
-    /// milliseconds to compute.
+    /// The cluster state that the schedule was last told about.
     seen_state: Option<Arc<ClusterState>>,
-    seen: u64,
     up: BTreeSet<NodeId>,
     alarm: Option<SpawnHandle>,
 }
@@ -185,7 +183,6 @@ impl HandoffManager {
             clearing: BTreeSet::new(),
             crossed: Vec::new(),
             seen_state: None,
-            seen: 0,
             up: BTreeSet::new(),
             alarm: None,
         })
@@ -272,9 +269,7 @@ impl HandoffManager {
             .collect();
 
         if !self.seen_state.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, state)) {
-            let stamp = state.stamp();
-            if stamp != self.seen {
-                self.seen = stamp;
+            if !self.seen_state.as_ref().is_some_and(|seen| seen.has_stamp_of(state)) {
                 self.schedule.state_changed();
             }
             self.seen_state = Some(state.clone());

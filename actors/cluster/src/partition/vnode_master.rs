@@ -20,11 +20,12 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, OpenTr
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Postbox, Posted};
 use ringwork_platform::time::Moment;
 use ringwork_store::incarnation::{Incarnation, incarnation_key, random_replica_id};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -40,7 +41,11 @@ const EARLY_START_PAUSE: Duration = Duration::from_millis(5);
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
 /// Maps a partition to the address of its vnode on this node. Every request reads it without a lock.
-pub struct Routes<V: Vnode>(Vec<OnceLock<RouteBlock<V>>>);
+pub struct Routes<V: Vnode> {
+    blocks: Vec<OnceLock<RouteBlock<V>>>,
+    /// The partitions that have an address. In a large cluster they are a tiny part of the ring.
+    running: Mutex<BTreeSet<Partition>>,
+}
 
 /// Addresses of consecutive partitions.
 type RouteBlock<V> = Box<[ArcSwapOption<Route<V>>]>;
@@ -51,14 +56,16 @@ impl<V: Vnode> Default for Routes<V> {
     /// An empty table. It covers the largest possible ring, because the node may join a cluster with another ring size.
     /// Memory is allocated when the first vnode of a block starts.
     fn default() -> Self {
-        Self((0..(RING_SIZE_MAX as usize).div_ceil(ROUTES_PER_BLOCK)).map(|_| OnceLock::new()).collect())
+        let blocks =
+            (0..(RING_SIZE_MAX as usize).div_ceil(ROUTES_PER_BLOCK)).map(|_| OnceLock::new()).collect();
+        Self { blocks, running: Mutex::default() }
     }
 }
 
 impl<V: Vnode> Routes<V> {
     fn place(&self, partition: Partition) -> Option<&ArcSwapOption<Route<V>>> {
         let number = usize::from(partition.0);
-        self.0.get(number / ROUTES_PER_BLOCK)?.get()?.get(number % ROUTES_PER_BLOCK)
+        self.blocks.get(number / ROUTES_PER_BLOCK)?.get()?.get(number % ROUTES_PER_BLOCK)
     }
 
     /// Calls `with` with the address of the vnode, or with `None` if it does not run.
@@ -86,23 +93,26 @@ impl<V: Vnode> Routes<V> {
     }
 
     pub(crate) fn publish(&self, partition: Partition, route: Route<V>) {
-        if let Some(block) = self.0.get(usize::from(partition.0) / ROUTES_PER_BLOCK) {
+        if let Some(block) = self.blocks.get(usize::from(partition.0) / ROUTES_PER_BLOCK) {
             block.get_or_init(|| (0..ROUTES_PER_BLOCK).map(|_| ArcSwapOption::empty()).collect());
         }
         if let Some(slot) = self.place(partition) {
             slot.store(Some(Arc::new(route)));
+            locked(&self.running).insert(partition);
         }
     }
 
     pub(crate) fn forget(&self, partition: Partition) {
         if let Some(slot) = self.place(partition) {
+            locked(&self.running).remove(&partition);
             slot.store(None);
         }
     }
 
     /// Number of running vnodes, and of requests on their way to them.
     pub fn census(&self) -> (usize, usize) {
-        let slots = self.0.iter().filter_map(OnceLock::get).flatten();
+        let partitions = locked(&self.running);
+        let slots = partitions.iter().filter_map(|partition| self.place(*partition));
         let running = slots.filter_map(ArcSwapOption::load_full);
         running.fold((0, 0), |(count, depth), route| (count + 1, depth + route.postbox.depth()))
     }

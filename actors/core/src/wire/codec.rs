@@ -82,6 +82,13 @@ impl Pieces<'_> {
 impl Writer for Pieces<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.written += bytes.len();
+        // Ids are written byte by byte.
+        if let ([byte], Some(place)) = (bytes, self.gathered.get_mut(self.filled)) {
+            *place = *byte;
+            self.filled += 1;
+            return Ok(());
+        }
+
         if bytes.len() > PIECE_BYTES - self.filled {
             self.hand_over();
         }

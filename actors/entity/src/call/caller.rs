@@ -44,6 +44,7 @@ const WIDE_SEARCH_EVERY: u32 = 4;
 const WIDE_SEARCH_NODES_MAX: usize = 8;
 /// How long a call waits for a majority to come back.
 const REFUSE_AFTER: Duration = Duration::from_secs(1);
+const BEING_CREATED: &str = "the groups of entities are being created";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Route {
@@ -160,7 +161,7 @@ impl Caller {
         let request = Request::Replica { group: 0, order: Order::Status { doubts: false } };
         match self.begin(self.node.id, request, SEARCH_WITHIN).try_recv() {
             Ok(Err(Fault::Error(obstacle))) => Err(obstacle),
-            _ => Err(EntityError::Refused("the groups of entities are being created".to_owned())),
+            _ => Err(EntityError::Refused(BEING_CREATED.to_owned())),
         }
     }
 
@@ -170,13 +171,21 @@ impl Caller {
     }
 
     /// Also returns the time that is left.
-    pub(crate) async fn layout_within(&self, mut left: Duration) -> Result<(Layout, Duration), EntityError> {
+    pub(crate) async fn layout_within(&self, within: Duration) -> Result<(Layout, Duration), EntityError> {
+        let (mut begun, mut waited) = (None, Duration::ZERO);
         loop {
-            match self.known_layout() {
-                Err(_) if left > SEARCH_EVERY => Box::pin(sleep(SEARCH_EVERY)).await,
-                known => return known.map(|layout| (layout, left)),
+            let error = match self.known_layout() {
+                Ok(layout) => return Ok((layout, within.saturating_sub(waited))),
+                Err(error) => error,
+            };
+            let has_obstacle = !matches!(&error, EntityError::Refused(why) if why == BEING_CREATED);
+            if waited + SEARCH_EVERY >= within || has_obstacle && waited >= REFUSE_AFTER {
+                return Err(error);
             }
-            left -= SEARCH_EVERY;
+
+            let begun = *begun.get_or_insert_with(|| self.node.clock.moment());
+            Box::pin(sleep(SEARCH_EVERY)).await;
+            waited = self.node.clock.moment().saturating_sub(begun);
         }
     }
 

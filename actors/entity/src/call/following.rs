@@ -3,13 +3,15 @@
 use crate::call::caller::Caller;
 use crate::call::client::{Entities, Key, Request};
 use crate::call::entity::{Entity, Value};
-use crate::call::protocol::{Content, EVENTS, Events, Identity, Read};
+use crate::call::protocol::{Call, Content, EVENTS, Events, Identity, Read};
 use crate::call::subscription::Subscription;
 use crate::error::EntityError;
 use crate::store::rows::Address;
+use futures_util::future::BoxFuture;
 use ringwork_core::module::entries::decode;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::guest::Guest;
+use ringwork_http::visitors::quota::Quota;
 use ringwork_platform::post::Permit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -41,21 +43,48 @@ pub(crate) fn unwatchable() -> EntityError {
     EntityError::Wrong("only a method with `&self` that is not `async` can be watched".to_owned())
 }
 
+/// A subscription before it begins.
+struct Wanted {
+    caller: Arc<Caller>,
+    call: Call,
+    is_shared: bool,
+    quota: Option<Arc<Quota>>,
+}
+
+impl Wanted {
+    async fn subscribe(&self) -> Result<Subscription, EntityError> {
+        self.caller.layout().await?;
+        Subscription::new(self.caller.clone(), self.call.clone(), self.is_shared, self.quota.clone())
+    }
+}
+
 impl<R> Request<R> {
-    pub(crate) fn subscribe(self, after: Option<u64>) -> Result<Subscription, EntityError> {
+    fn wanted(self) -> Result<Wanted, EntityError> {
         let call = Some(self.call?)
             .filter(|call| matches!(call.identity, Identity::Read))
             .ok_or_else(unwatchable)?;
-        let mut subscription = Subscription::new(self.caller, call, !self.takes_context, self.quota)?;
-        subscription.progress.last_id = after;
-        Ok(subscription)
+        Ok(Wanted { caller: self.caller, call, is_shared: !self.takes_context, quota: self.quota })
+    }
+
+    /// The future is boxed, so that an idle socket has no room for it.
+    pub(crate) fn subscribe(
+        self,
+        after: Option<u64>,
+    ) -> BoxFuture<'static, Result<Subscription, EntityError>> {
+        let wanted = self.wanted();
+        Box::pin(async move {
+            let mut subscription = wanted?.subscribe().await?;
+            subscription.progress.last_id = after;
+            Ok(subscription)
+        })
     }
 
     /// Gets the reply of a plain `&self` method now, and again when it changes.
     pub fn watch(self) -> Result<Watcher<R>, EntityError> {
         Ok(Watcher {
             _permit: permit(&self.caller)?,
-            subscription: self.subscribe(None)?,
+            wanted: self.wanted()?,
+            subscription: None,
             reply: PhantomData,
         })
     }
@@ -63,7 +92,8 @@ impl<R> Request<R> {
 
 /// Gets the replies of a method. It may skip some, but never goes back.
 pub struct Watcher<R> {
-    subscription: Subscription,
+    wanted: Wanted,
+    subscription: Option<Subscription>,
     reply: PhantomData<fn() -> R>,
     _permit: Permit,
 }
@@ -71,7 +101,11 @@ pub struct Watcher<R> {
 impl<R: Value> Watcher<R> {
     /// Waits for a reply that differs from the last one. It can be called again after an error.
     pub async fn next(&mut self) -> Result<R, EntityError> {
-        let read = self.subscription.next().await?;
+        let subscription = match &mut self.subscription {
+            Some(subscription) => subscription,
+            none => none.insert(self.wanted.subscribe().await?),
+        };
+        let read = subscription.next().await?;
         let Content::Reply(reply) = &read.observed.content else { return Err(unwatchable()) };
         Ok(decode(reply)?)
     }
@@ -113,9 +147,8 @@ impl Follower {
             Some(_) => None,
             None => Some((request.caller.clone(), request.call.clone()?.address, permit(&request.caller)?)),
         };
-        request.caller.layout().await?;
         let mut follower =
-            Self { subscription: request.subscribe(after)?, received: VecDeque::new(), of_user };
+            Self { subscription: request.subscribe(after).await?, received: VecDeque::new(), of_user };
 
         // A guest learns at once that it is denied. That it is behind is an event of the stream.
         if after.is_none() || guest.is_some() {

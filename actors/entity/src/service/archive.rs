@@ -32,7 +32,8 @@ pub(super) const REPAIR: &str = "/admin/restore/entities/repair";
 pub(super) const CLOSE: &str = "/admin/restore/entities/close";
 
 const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
-const ORDER_BYTES_MAX: usize = 64 * 1024;
+/// A cursor has up to four numbers for each group.
+const ORDER_BYTES_MAX: usize = 128 * crate::store::placement::GROUPS_MAX;
 const ID_BYTES_MAX: usize = 64;
 
 #[derive(Deserialize, JsonSchema)]

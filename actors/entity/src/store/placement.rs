@@ -11,7 +11,7 @@ use std::ops::Range;
 
 /// The most groups that a node is created to lead. Earlier releases know no cluster with more than this in all.
 pub(crate) const GROUPS_PER_NODE_MAX: usize = 256;
-const GROUPS_MAX: usize = 16_384;
+pub(crate) const GROUPS_MAX: usize = 16_384;
 
 /// The feature of collections, indexes, ordered messages and repeating timers. A follower without it stores their
 /// rows, but a leader would ignore them.

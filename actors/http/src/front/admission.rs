@@ -1,6 +1,6 @@
 //! Admission control: limits concurrent requests, assigns request ids, checks logins, and refuses requests while the
-//! node is starting or stopping. It runs before the body is read, so an excess request costs a few microseconds and no
-//! memory.
+//! node is starting or stopping. It runs before a large body is read, so an excess request costs a few microseconds
+//! and little memory.
 
 use super::AppState;
 use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, http2_refused};

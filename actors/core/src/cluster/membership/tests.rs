@@ -311,6 +311,18 @@ proptest! {
     }
 
     #[test]
+    fn comparing_is_as_good_as_hashing(history in histories(1..40)) {
+        let states = [states_of(&history[..history.len() - 1]), states_of(&history)].concat();
+        let hashed = Vec::from_iter(states.iter().map(|state| (state, state.digests(), state.stamp())));
+        for ((one, digests, stamp), (other, expected, other_stamp)) in
+            hashed.iter().flat_map(|one| hashed.iter().map(move |other| (one, other)))
+        {
+            prop_assert_eq!(&other.digests_after(one, digests), expected);
+            prop_assert_eq!(other.has_stamp_of(one), stamp == other_stamp);
+        }
+    }
+
+    #[test]
     fn sections_carry_all_there_is(history in histories(1..60)) {
         let states = states_of(&history);
         for a in &states {

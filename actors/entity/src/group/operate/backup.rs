@@ -55,7 +55,7 @@ pub(crate) async fn read(
         EntityError::Refused(format!("the node with the snapshot of group {group} is down, or was restarted"))
     };
     let id = snapshot.parse().map_err(|_| gone())?;
-    let members = caller.members();
+    let mut members = caller.members();
     let now = caller.node.clock.moment();
     if locked(&caller.snapshot_kept).is_none_or(|(kept, at)| kept != id || now > at + KEEP_EVERY) {
         *locked(&caller.snapshot_kept) = Some((id, now));
@@ -64,6 +64,9 @@ pub(crate) async fn read(
             .for_each(|node| caller.send(*node, Request::KeepSnapshot { id }, WITHIN, ReplyTo::default()));
     }
 
+    let intended =
+        caller.known_layout()?.intended(caller.node.ring.load().state(), group, caller.node.quorum.n_val);
+    members.sort_by_key(|node| !intended.contains(node));
     for node in caller.known_leader(group).into_iter().chain(members) {
         let request = Request::ReadSnapshot { id, group, from: Blob(from.clone()), bytes };
         let found: disk::Page = match caller.ask_node(node, request, WITHIN).await {

@@ -70,10 +70,10 @@ impl Survey {
         }
     }
 
-    /// Whether the group has a leader, and no replicas on other nodes than the intended ones.
-    fn is_in_place(&self) -> bool {
-        let mut members = self.replicas.values().flat_map(|replica| replica.config.all());
-        self.leader().is_some() && members.all(|(_, node)| self.intended.contains(&node))
+    /// The nodes on which the replicas know of others.
+    fn named_nodes(&self) -> Vec<NodeId> {
+        let members = self.replicas.values().flat_map(|replica| replica.config.all());
+        BTreeSet::from_iter(members.map(|(_, node)| node)).into_iter().collect()
     }
 
     async fn ask_for_rows(&mut self, caller: &Caller) -> Result<(), EntityError> {
@@ -199,12 +199,13 @@ async fn survey(local: &NodeState) -> Vec<Survey> {
         let mut survey = Survey { group, intended: intended.clone(), replicas, silent, rows };
         if scale::is_large(members.len()) {
             survey.ask(caller, &intended).await;
+            survey.ask(caller, &survey.named_nodes()).await;
         }
         survey
     };
     let mut surveys = join_all(layout.groups().map(begin)).await;
 
-    let open = stream::iter(surveys.iter_mut().filter(|survey| !survey.is_in_place()));
+    let open = stream::iter(surveys.iter_mut().filter(|survey| survey.leader().is_none()));
     open.for_each_concurrent(QUESTIONS_AT_A_TIME / members.len().max(1), |it| it.ask(caller, &members)).await;
     surveys
 }

@@ -222,14 +222,15 @@ impl Session {
             }
 
             (Message::Follow { id, entity, key, after }, Some(guest)) => {
-                self.subscribe(id, self.targets.events(&entity, &key, guest)?.subscribe(after)?, None)?;
+                let subscription = self.targets.events(&entity, &key, guest)?.subscribe(after);
+                self.subscribe(id, subscription.await?, None)?;
             }
             (
                 Message::Watch(asked @ Invocation { id, idempotency_key: None, pipelined: false, .. }),
                 Some(guest),
             ) if text.len() <= WATCH_BYTES_MAX => {
                 let Prepared { request, open, .. } = self.targets.method(asked, text, guest, &self.state)?;
-                self.subscribe(id, request.subscribe(None)?, Some(open))?;
+                self.subscribe(id, request.subscribe(None).await?, Some(open))?;
             }
             (Message::Watch(_), _) => {
                 return Err(wrong(format!(

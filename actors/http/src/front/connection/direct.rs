@@ -26,6 +26,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 const READ_BYTES: usize = 8 * 1024;
 /// A request with more is not plain. The space for them is part of each connection.
 const PLAIN_HEADERS_MAX: usize = 20;
+/// The largest plain request fits into as many packets.
+const PLAIN_READS_MAX: usize = 16;
 /// Many clients send the body a moment after the head. Slower ones are left to the library and its timeouts.
 const REST_WITHIN: Duration = Duration::from_millis(20);
 
@@ -61,18 +63,21 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             self.answer(&mut codec, response).await?;
         }
 
-        while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max, |_| true).await? {
+        'requests: while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max, |_| true).await? {
             if self.ended && self.buffered.is_empty() {
                 break;
             }
 
-            let mut served = self.serve_plain(&pipelines, &mut codec).await?;
-            if served == Err(NotPlain::Part) && !self.ended {
-                alarm.within(REST_WITHIN, self.fill()).await.transpose()?;
-                served = self.serve_plain(&pipelines, &mut codec).await?;
-            }
-            if served.is_ok() {
-                continue;
+            let mut reads = 0;
+            loop {
+                match self.serve_plain(&pipelines, &mut codec).await? {
+                    Ok(()) => continue 'requests,
+                    Err(NotPlain::Part) if !self.ended && reads < PLAIN_READS_MAX => reads += 1,
+                    Err(_) => break,
+                }
+                if alarm.within(REST_WITHIN, self.fill()).await.transpose()?.is_none() {
+                    return Ok(Next::Library);
+                }
             }
 
             let Some(first) =
@@ -118,8 +123,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 Ok(request) => request,
                 Err(why) => break 'answered Err(why),
             };
-            let Some((admission, mut work)) =
-                PlainAdmission::of(&pipelines.state, &request).zip(routes.answer(&request))
+            let Some((admission, mut work)) = PlainAdmission::of(&pipelines.state, &request)
+                .and_then(|it| Some((it, routes.answer(&request)?)))
             else {
                 break 'answered Err(NotPlain::Other);
             };

@@ -1,0 +1,73 @@
+//! Requests for objects that are answered before the router get the same answers as all others.
+
+use ringwork_test_support::client::{Client, ask_both_ways};
+use ringwork_test_support::node::RunningNode;
+
+const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
+
+#[test]
+fn both_ways_answer_alike() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = ["kv.object_bytes_max=20KiB", "kv.object_bytes_warn=20KiB"];
+    let node = RunningNode::start(&directory.path().join("data"), &settings);
+    assert_eq!(node.ask("PUT", "/buckets/s/props", r#"{"props": {"allow_mult": true}}"#).status, 204);
+
+    let link = ("Link", r#"</buckets/b/keys/k>; riaktag="t""#);
+    let described = [TEXT, link, ("X-Riak-Meta-Owner", "Jürgen"), ("x-riak-index-AGE_int", "3, 4")];
+    let (key, large) = ("/buckets/b/keys/a+%2F", "x".repeat(18_000));
+    for (request, status) in [
+        (("GET", key, &[][..], ""), 404),
+        (("PUT", key, &described, "value"), 204),
+        (("GET", key, &[], ""), 200),
+        (("GET", "/riak/b/a%20%2f?r=1", &[], ""), 200),
+        (("GET", key, &[("If-None-Match", "*")], ""), 304),
+        (("GET", key, &[("ACCEPT", "image/png")], ""), 406),
+        (("GET", "/buckets/b/keys/k?r=9", &[], ""), 400),
+        (("GET", "/types/none/buckets/b/keys/k", &[], ""), 404),
+        (("PUT", key, &[TEXT, ("If-None-Match", "*")], "other"), 412),
+        (("PUT", key, &[], "no type"), 400),
+        (("PUT", key, &[TEXT, ("x-riak-meta-a", "1"), ("X-Riak-Meta-A", "2")], ""), 400),
+        (("PUT", key, &[TEXT], &large), 204),
+        (("GET", key, &[], ""), 200),
+        (("PUT", "/buckets/s/keys/k", &[TEXT], "one"), 204),
+        (("POST", "/buckets/s/keys/k", &described, "two"), 204),
+        (("GET", "/buckets/s/keys/k", &[], ""), 300),
+        (("GET", "/buckets/s/keys/k", &[("Accept", "multipart/mixed")], ""), 300),
+    ] {
+        assert_eq!(ask_both_ways([node.address; 2], request, &[]).status, status, "{request:?}");
+    }
+
+    let put = ("PUT", "/buckets/b/keys/k?returnbody=true", &described[..], "value");
+    let returned = ask_both_ways([node.address; 2], put, &["etag", "x-riak-vclock", "last-modified"]);
+    assert_eq!(
+        ["x-riak-meta-owner", "x-riak-index-age_int"].map(|name| returned.header(name)),
+        ["Jürgen", "3, 4"]
+    );
+
+    let counted = r#"ringwork_request_duration_seconds_count{module="kv",outcome="done",verb="GET"} 12"#;
+    assert!(node.ask("GET", "/metrics", "").body.lines().any(|line| line == counted));
+}
+
+#[test]
+fn an_open_connection_needs_a_login_later() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut create = ringwork_test_support::node::program();
+    assert!(
+        create
+            .args(["cert", "create", "node1=127.0.0.1"])
+            .current_dir(&directory)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let certificates = format!("security.certificates={}/certificates/node1", directory.path().display());
+    let node = RunningNode::start(&directory.path().join("data"), &[&certificates]);
+
+    let mut client = Client::of(node.address);
+    assert_eq!(client.ask("PUT", "/buckets/b/keys/k", &[TEXT], "value").unwrap().status, 204);
+    node.ask("PUT", "/admin/users/ann", r#"{"roles": ["admin"]}"#);
+    node.ask("POST", "/admin/users/ann/tokens", r#"{"name": "t"}"#);
+    assert!(node.run(&["set", "security.required", "true"]).status.success());
+    assert_eq!(client.ask("GET", "/buckets/b/keys/k", &[], "").unwrap().status, 401);
+}
