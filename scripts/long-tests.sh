@@ -14,6 +14,7 @@ if [ $# -eq 0 ]; then
   for history in undelete rollback; do scripts/sim.sh --seeds 100 --history "$history"; done
   scripts/sim.sh
   scripts/sim.sh --mutants
+  scripts/scale.sh
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork --example two_modules
