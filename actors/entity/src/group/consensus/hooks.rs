@@ -155,7 +155,7 @@ impl Replicas for Consensus {
 
         let staying = state.members().map(|(node, _)| node).filter(|node| !lost.contains(node));
         let staying = Vec::from_iter(staying);
-        let of_count = self.too_few_groups(staying.len());
+        let of_count = self.too_few_groups(staying.len()).into_iter().chain(self.too_many_groups());
         let of_features = self.local.caller.outdated(staying).map(lack_of_features);
         of_groups
             .into_iter()
@@ -248,7 +248,7 @@ impl Health for Consensus {
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
             .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
-            .chain(obstacles.chain(self.stuck_build()).map(|why| (true, why)))
+            .chain(obstacles.chain(self.stuck_build()).chain(self.too_many_groups()).map(|why| (true, why)))
             .chain(
                 self.strangers()
                     .into_iter()
@@ -367,6 +367,19 @@ impl Consensus {
 
     fn has_many_groups(&self) -> bool {
         self.local.creation.get().is_some_and(|(creation, _)| creation.has_many_groups())
+    }
+
+    /// Names the members whose release cannot take part.
+    fn too_many_groups(&self) -> Option<String> {
+        let caller = &self.local.caller;
+        let mut old = self.has_many_groups().then(|| caller.members())?;
+        old.retain(|node| caller.reaches(*node) && !caller.knows_large_clusters(*node));
+        (!old.is_empty()).then(|| {
+            format!(
+                "upgrade {}: an earlier release serves no entities with more than 256 groups",
+                caller.names(&old)
+            )
+        })
     }
 
     /// With a group for each partition, the warning about the ring says it all.
