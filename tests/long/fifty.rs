@@ -1,4 +1,6 @@
 //! Fifty real nodes in three zones take writes of all modules, while one zone is killed and comes back.
+//!
+//! It needs an idle machine. A node that starves is seen as down, and refuses queries until the lost ones are back.
 
 use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::{Cluster, launches};
@@ -103,7 +105,10 @@ fn fifty_nodes_survive_a_zone() {
     check(&others, &keys);
     println!("{} keys of each module are there without {} nodes", keys.len(), lost.len());
 
-    keys.extend(under_load(&others, "back", || lost.iter().for_each(|number| cluster.start_again(*number))));
+    keys.extend(under_load(&others, "back", || lost.iter().for_each(|number| cluster.spawn_again(*number))));
+    for number in lost {
+        assert_eq!(cluster.node_mut(number).wait_until_answers("/health/ready"), None);
+    }
     cluster.wait_settled();
     check(&all, &keys);
     let resident_mib = (0..NODES).map(|number| cluster.node(number).resident_mib()).max().unwrap();
