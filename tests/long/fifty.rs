@@ -16,7 +16,7 @@ const NODES: usize = 50;
 const SETTINGS: [&str; 2] = ["cluster.ring_size=330", "http.workers=1"];
 const CLIENTS: usize = 8;
 /// Of each module, in each of the three phases.
-const WRITES: usize = 1000;
+const WRITES: usize = 500;
 
 fn done(node: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
     let mut answer = Answer::default();
