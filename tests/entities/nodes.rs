@@ -2,7 +2,7 @@
 
 use awc::ws::{Frame, Message};
 use futures_util::{SinkExt, StreamExt};
-use ringwork_test_support::client::{Answer, Client, JSON, ask, ask_both_ways, chunk};
+use ringwork_test_support::client::{Answer, Client, JSON, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::wait_until;
@@ -140,7 +140,7 @@ fn plain_calls_answer_alike() {
         (("GET", "/accounts/bob/balance?w=1", &[], ""), 400),
     ] {
         assert_eq!(
-            ask_both_ways(nodes.each_ref().map(|it| it.address), request, &[]).status,
+            Client::ask_both_ways(nodes.each_ref().map(|it| it.address), request, &[]).status,
             status,
             "{request:?}"
         );

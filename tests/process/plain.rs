@@ -1,6 +1,6 @@
 //! Requests for objects that are answered before the router get the same answers as all others.
 
-use ringwork_test_support::client::{Client, ask_both_ways};
+use ringwork_test_support::client::Client;
 use ringwork_test_support::node::RunningNode;
 
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
@@ -34,11 +34,11 @@ fn both_ways_answer_alike() {
         (("GET", "/buckets/s/keys/k", &[], ""), 300),
         (("GET", "/buckets/s/keys/k", &[("Accept", "multipart/mixed")], ""), 300),
     ] {
-        assert_eq!(ask_both_ways([node.address; 2], request, &[]).status, status, "{request:?}");
+        assert_eq!(Client::ask_both_ways([node.address; 2], request, &[]).status, status, "{request:?}");
     }
 
     let put = ("PUT", "/buckets/b/keys/k?returnbody=true", &described[..], "value");
-    let returned = ask_both_ways([node.address; 2], put, &["etag", "x-riak-vclock", "last-modified"]);
+    let returned = Client::ask_both_ways([node.address; 2], put, &["etag", "x-riak-vclock", "last-modified"]);
     assert_eq!(
         ["x-riak-meta-owner", "x-riak-index-age_int"].map(|name| returned.header(name)),
         ["Jürgen", "3, 4"]

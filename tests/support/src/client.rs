@@ -52,30 +52,33 @@ pub fn ask(
     Some(answer)
 }
 
-/// Sends a request as a plain one to the first node, and through the router to the second. The answers must be equal,
-/// except for the values of the headers that `vary`.
-pub fn ask_both_ways(
-    nodes: [SocketAddr; 2],
-    (method, path, headers, body): (&str, &str, &[(&str, &str)], &str),
-    vary: &[&str],
-) -> Answer {
-    let plain = Client::of(nodes[0]).ask(method, path, headers, body).unwrap();
-    // No plain request has this header.
-    let headers = [headers, &[("origin", "http://node")]].concat();
-    let routed = Client::of(nodes[1]).ask(method, path, &headers, body).unwrap();
+impl Client {
+    /// Sends a request as a plain one to the first node, and through the router to the second. The answers must be equal,
+    /// except for the values of the headers that `vary`.
+    #[doc(hidden)]
+    pub fn ask_both_ways(
+        nodes: [SocketAddr; 2],
+        (method, path, headers, body): (&str, &str, &[(&str, &str)], &str),
+        vary: &[&str],
+    ) -> Answer {
+        let plain = Self::of(nodes[0]).ask(method, path, headers, body).unwrap();
+        // No plain request has this header.
+        let headers = [headers, &[("origin", "http://node")]].concat();
+        let routed = Self::of(nodes[1]).ask(method, path, &headers, body).unwrap();
 
-    let varies = |name| ["date", "x-request-id"].contains(&name) || vary.contains(&name);
-    let [one, other] = [&plain, &routed].map(|answer| {
-        let shown = answer
-            .head
-            .lines()
-            .map(|line| line.split(':').next().filter(|name| varies(*name)).unwrap_or(line));
-        let mut lines = Vec::from_iter(shown);
-        lines.sort_unstable();
-        (lines, &answer.body)
-    });
-    assert_eq!(one, other, "{method} {path} {headers:?}");
-    plain
+        let varies = |name| ["date", "x-request-id"].contains(&name) || vary.contains(&name);
+        let [one, other] = [&plain, &routed].map(|answer| {
+            let shown = answer
+                .head
+                .lines()
+                .map(|line| line.split(':').next().filter(|name| varies(*name)).unwrap_or(line));
+            let mut lines = Vec::from_iter(shown);
+            lines.sort_unstable();
+            (lines, &answer.body)
+        });
+        assert_eq!(one, other, "{method} {path} {headers:?}");
+        plain
+    }
 }
 
 /// A client that reconnects after a connection failure.

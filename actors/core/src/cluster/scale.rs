@@ -3,6 +3,8 @@
 use crate::ids::NodeId;
 use crate::knobs;
 
+/// A feature bit: pings announce their interval, and entities know short greetings and more than 256 groups.
+pub const FEATURE_LARGE_CLUSTERS: u64 = crate::wire::handshake::FEATURE_LARGE_CLUSTERS;
 /// The most members that one round of a node's periodic work goes to.
 pub const FAN_OUT_MAX: usize = 32;
 /// With fewer partitions for each node, some nodes can have over a third more than others.

@@ -34,9 +34,8 @@ pub const FEATURE_RELAY: u64 = 1 << 6;
 pub const FEATURE_REQUEST_IDS: u64 = 1 << 7;
 /// A feature bit: as a coordinator, the node runs an update at one replica, and reads before it returns the value.
 pub const FEATURE_SINGLE_UPDATES: u64 = 1 << 8;
-/// A feature bit: pings announce their interval, and entities know short greetings and more than 256 groups.
-#[doc(hidden)]
-pub const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
+/// The other crates have it from `internal::scale`.
+pub(crate) const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS

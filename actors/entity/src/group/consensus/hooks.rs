@@ -21,10 +21,10 @@ use ringwork_cluster::context::entity_hooks::{
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::scale;
+use ringwork_core::internal::scale::FEATURE_LARGE_CLUSTERS;
 use ringwork_core::module::outbox::{Delivery, Job};
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::wire::codec;
-use ringwork_core::wire::handshake::FEATURE_LARGE_CLUSTERS;
 use ringwork_net::{Responder, families};
 use ringwork_platform::locks::locked;
 use ringwork_platform::metrics::Metrics;
