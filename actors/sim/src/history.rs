@@ -149,6 +149,13 @@ impl Record {
         self.places = before.iter().filter(sure).cloned().collect();
     }
 
+    /// A primary can pass its partition on while a request waits, and then confirm it as a fallback for the new holder.
+    /// The arguments are the coordinator's view at the end.
+    pub(crate) fn note_new_stand_ins(&mut self, primaries: &[String], places: &[(u16, String)]) {
+        let stands_in = |name: &String| !primaries.contains(name) && places.iter().any(|(_, at)| at == name);
+        self.primaries.retain(|name| !stands_in(name));
+    }
+
     /// The id that a write was given.
     pub fn id(&self) -> Option<&String> {
         match &self.outcome {

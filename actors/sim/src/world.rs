@@ -658,6 +658,7 @@ impl World {
             self.serving().into_iter().map(|other| self.asked_places(other, &key)).collect();
         let record = &mut self.history.borrow_mut().records[number];
         record.keep_sure_places(&views);
+        record.note_new_stand_ins(&self.primaries(node, &key), &self.asked_places(node, &key));
         record.ended = Some(self.now());
         record.outcome = Some(outcome.clone());
         outcome
