@@ -53,8 +53,8 @@ pub fn ask(
 }
 
 impl Client {
-    /// Sends a request as a plain one to the first node, and through the router to the second. The answers must be equal,
-    /// except for the values of the headers that `vary`.
+    /// Sends a request as a plain one to the first node, and through the router to the second. The answers must be
+    /// equal, except for the values of the headers that `vary`.
     #[doc(hidden)]
     pub fn ask_both_ways(
         nodes: [SocketAddr; 2],
