@@ -150,10 +150,11 @@ impl Record {
     }
 
     /// A primary can pass its partition on while a request waits, and then confirm it as a fallback for the new holder.
-    /// The arguments are the coordinator's view at the end.
+    /// The arguments are the coordinator's view at the end. `self.places` must still be that of the start.
     pub(crate) fn note_new_stand_ins(&mut self, primaries: &[String], places: &[(u16, String)]) {
-        let stands_in = |name: &String| !primaries.contains(name) && places.iter().any(|(_, at)| at == name);
-        self.primaries.retain(|name| !stands_in(name));
+        let stays =
+            |name: &String| self.places.iter().any(|place| place.1 == *name && places.contains(place));
+        self.primaries.retain(|name| primaries.contains(name) || !stays(name));
     }
 
     /// The id that a write was given.

@@ -657,8 +657,8 @@ impl World {
         let views: Vec<Vec<(u16, String)>> =
             self.serving().into_iter().map(|other| self.asked_places(other, &key)).collect();
         let record = &mut self.history.borrow_mut().records[number];
-        record.keep_sure_places(&views);
         record.note_new_stand_ins(&self.primaries(node, &key), &self.asked_places(node, &key));
+        record.keep_sure_places(&views);
         record.ended = Some(self.now());
         record.outcome = Some(outcome.clone());
         outcome
