@@ -137,6 +137,8 @@ fn any_second_is_restored() {
     earlier.refuses(&format!("backup {path} --follow"), "another cluster");
     source.refuses(&format!("backup {path}"), "has an archive");
     source.refuses(&format!("backup {} --follow", source.path("b")), "another archive");
+    let long_order = json!({ "cursor": "0".repeat(2 << 20) }).to_string();
+    assert_eq!(source.node.ask("POST", "/admin/backup/entities/archive", &long_order).status, 413);
 
     let file = format!("{path}/archive/000000/000000001.lz4");
     let intact = std::fs::read(&file).unwrap();

@@ -2,6 +2,8 @@
 
 use ringwork_test_support::client::Client;
 use ringwork_test_support::node::RunningNode;
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
 
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
 
@@ -46,6 +48,37 @@ fn both_ways_answer_alike() {
 
     let counted = r#"ringwork_request_duration_seconds_count{module="kv",outcome="done",verb="GET"} 12"#;
     assert!(node.ask("GET", "/metrics", "").body.lines().any(|line| line == counted));
+}
+
+#[test]
+fn the_router_takes_what_is_beyond_the_bounds() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &[]);
+
+    let (value, mut connection) = ("x".repeat(60), std::net::TcpStream::connect(node.address).unwrap());
+    connection.set_nodelay(true).unwrap();
+    let head = "PUT /buckets/b/keys/k HTTP/1.1\r\nhost: n\r\ncontent-type: a/b\r\ncontent-length: 60\r\n\r\n";
+    for part in [head.as_bytes()].into_iter().chain(value.as_bytes().chunks(1)) {
+        connection.write_all(part).unwrap();
+        // Meanwhile the node reads the part.
+        node.ask("GET", "/ping", "");
+    }
+    let mut status = [0; 12];
+    connection.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 204");
+
+    // The router keeps the headers of an answer in a hash map. Only their order shows which way was taken.
+    let orders = |headers: usize| {
+        let order = |_| {
+            let headers = vec![("x-other", "1"); headers];
+            let answer = Client::of(node.address).ask("GET", "/buckets/b/keys/k", &headers, "").unwrap();
+            assert_eq!(answer.body, value);
+            String::from_iter(answer.head.lines().filter_map(|line| line.split(':').next()))
+        };
+        BTreeSet::from_iter((0..20).map(order)).len()
+    };
+    assert_eq!(orders(10), 1);
+    assert!(orders(30) > 1);
 }
 
 #[test]
