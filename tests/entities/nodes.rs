@@ -177,6 +177,45 @@ fn the_first_nodes_decide_the_number_of_groups() {
 }
 
 #[test]
+fn unequal_zones_can_lose_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let launches = launches(directory.path(), 5, &["cluster.ring_size=10", SETTINGS[1]]);
+    let mut cluster = Cluster::of(launches.into_iter().map(|it| it.by(LEDGER.as_ref())).collect(), directory);
+    cluster.form();
+    let write_all = |node: &RunningNode, count: u64| {
+        for key in 0..60 {
+            assert_eq!(change(node, &key.to_string(), count, json!([])).body, count.to_string());
+        }
+    };
+    write_all(cluster.node(0), 1);
+
+    // The groups exist, so they have to move.
+    for (number, zone) in "aabbc".chars().enumerate() {
+        run(cluster.node(number), &format!("cluster location {zone}")).unwrap();
+    }
+    let is_exposed_after_commit = |cluster: &Cluster| {
+        let command = |line| run(cluster.node(0), line);
+        wait_until("the commit", || command("cluster plan").and_then(|_| command("cluster commit")).is_ok());
+        cluster.wait_settled();
+        command("doctor").unwrap_or_else(|found| found).contains("add nodes to the smallest locations")
+    };
+    assert!(!is_exposed_after_commit(&cluster));
+
+    for (count, zone) in [(2, [0, 1]), (3, [2, 3])] {
+        zone.into_iter().for_each(|number| cluster.kill(number));
+        write_all(cluster.node(4), count);
+        zone.into_iter().for_each(|number| cluster.start_again(number));
+        cluster.wait_settled();
+    }
+
+    for zone in ["node.location=a", "node.location=b"] {
+        cluster.add_by(LEDGER.as_ref(), &["cluster.ring_size=10", zone]);
+    }
+    assert!(is_exposed_after_commit(&cluster));
+    write_all(cluster.node(4), 4);
+}
+
+#[test]
 fn grants_name_methods_and_keys() {
     let directory = tempfile::tempdir().unwrap();
     let create =

@@ -26,8 +26,9 @@ fn numbers(variable: &str, default: &str) -> Vec<u16> {
 
 #[test]
 fn nodes_pay_the_same_at_any_size() {
-    let (sizes, seed) = (numbers("SCALE_NODES", "30 48"), numbers("SCALE_SEED", "1")[0].into());
-    let faulted = numbers("SCALE_FAULTS", "48");
+    // With 47 nodes, one zone is smaller than the others.
+    let (sizes, seed) = (numbers("SCALE_NODES", "30 47"), numbers("SCALE_SEED", "1")[0].into());
+    let faulted = numbers("SCALE_FAULTS", "47");
 
     let mut compared = Vec::new();
     for nodes in sizes {

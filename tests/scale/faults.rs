@@ -15,7 +15,7 @@ const QUERY_WITHIN: Duration = Duration::from_secs(2);
 /// Each zone restarts in this many parts, one after the other.
 const PARTS_OF_A_ZONE: usize = 3;
 
-/// A tenth more, and equal zones.
+/// A tenth more, and as many for each zone.
 pub(crate) fn grown(nodes: u16) -> u16 {
     nodes + nodes.div_ceil(10).next_multiple_of(ZONES)
 }

@@ -1,8 +1,9 @@
 //! A call of an entity, from its sender to its method.
 //!
-//! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`topic`], [`caller`],
-//! [`sharing`], [`feed`], [`presence`], [`subscription`], [`coverage`], [`entity`], [`state`], [`collection`],
-//! [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`], [`flow`], [`method`].
+//! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`topic`],
+//! [`known_locations`], [`caller`], [`sharing`], [`feed`], [`presence`], [`subscription`], [`coverage`], [`entity`],
+//! [`state`], [`collection`], [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`],
+//! [`flow`], [`method`].
 
 pub(crate) mod caller;
 pub(crate) mod client;
@@ -17,6 +18,7 @@ pub(crate) mod flow;
 pub(crate) mod following;
 pub(crate) mod inner_calls;
 pub(crate) mod inspect;
+pub(crate) mod known_locations;
 pub(crate) mod method;
 pub(crate) mod presence;
 pub(crate) mod protocol;

@@ -328,7 +328,7 @@ impl<E: Registered> Service for Hosting<E> {
             let state = consensus.local.node.ring.load().state().clone();
             let has_greeted_all =
                 state.members().all(|(node, _)| locked(&consensus.local.detector).trusts(node));
-            let has_three = consensus.local.caller.likely_layout().intended(&state, 0, 3).len() == 3;
+            let has_three = consensus.local.caller.likely_layout().owners(&state, 0, 3).len() == 3;
 
             // A member that is about to be removed by force is no longer invited. Its disk is as good as lost.
             let is_invited = |node| {

@@ -1,13 +1,14 @@
 //! What a Raft group keeps on disk, and which nodes should have it.
 //!
-//! Each module imports only from those before it: [`rows`], [`disk`], [`placement`], [`view`], [`jobs`],
-//! [`indexes`], [`runs`], [`item`], [`archive`].
+//! Each module imports only from those before it: [`rows`], [`disk`], [`locations`], [`placement`], [`view`],
+//! [`jobs`], [`indexes`], [`runs`], [`item`], [`archive`].
 
 pub(crate) mod archive;
 pub(crate) mod disk;
 pub(crate) mod indexes;
 pub(crate) mod item;
 pub(crate) mod jobs;
+pub(crate) mod locations;
 pub(crate) mod placement;
 pub(crate) mod rows;
 pub(crate) mod runs;

@@ -1,6 +1,7 @@
 //! Finds the leader of a group, and repeats a task until it has an answer. This module decides when a call is refused,
 //! and when its outcome is unknown: as soon as one attempt may have been carried out.
 
+use crate::call::known_locations::KnownLocations;
 use crate::call::protocol::{
     Answer, Call, EVENTS_WAIT, Fault, Identity, Order, Read, ReplicaStatus, ReplyTo, Request, TOO_OLD, Task,
     encode_with_cut, split_cut,
@@ -9,9 +10,11 @@ use crate::call::topic::GroupTopics;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
+use crate::store::locations::Locations;
 use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_PER_NODE_MAX, Layout, VISITORS_FEATURE};
 use futures_util::future::BoxFuture;
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::scale::FEATURE_LARGE_CLUSTERS;
@@ -109,6 +112,7 @@ pub(crate) struct Caller {
     created: OnceLock<(usize, Vec<Slot>)>,
     /// When the members were last told to keep a snapshot, and which.
     pub(crate) snapshot_kept: Mutex<Option<(u64, Moment)>>,
+    locations: Mutex<KnownLocations>,
 }
 
 impl Caller {
@@ -122,6 +126,7 @@ impl Caller {
             first_slots: slots(GROUPS_PER_NODE_MAX),
             created: OnceLock::new(),
             snapshot_kept: Mutex::default(),
+            locations: Mutex::default(),
         }
     }
 
@@ -249,6 +254,20 @@ impl Caller {
         self.upgrade().map_err(|outdated| EntityError::before_upgrade(what, &outdated))
     }
 
+    pub(crate) fn locations(&self, state: &Arc<ClusterState>) -> Arc<Locations> {
+        locked(&self.locations).get(&self.node, state)
+    }
+
+    pub(crate) fn intended(&self, group: GroupId) -> Vec<NodeId> {
+        let view = self.node.ring.load();
+        self.likely_layout().intended(
+            view.state(),
+            &self.locations(view.state()),
+            group,
+            self.node.quorum.n_val,
+        )
+    }
+
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         node == self.node.id
             || self.node.ring.load().availability(node) != Availability::Down
@@ -318,7 +337,7 @@ impl Caller {
         let mut search = self.search(group);
         // With thousands of groups, many calls are the first of their node to a group. Its first voter usually leads.
         if search.route.is_none() && search.count == 0 && self.created.get().is_some() {
-            let first = self.likely_layout().intended(self.node.ring.load().state(), group, 1).pop();
+            let first = self.likely_layout().owners(self.node.ring.load().state(), group, 1).pop();
             let first = first.filter(|node| self.reaches(*node));
             search.route = first.map(|leader| Route { leader, term: 0, informant: leader });
         }
@@ -352,8 +371,7 @@ impl Caller {
         search.next_at = now + pause;
         search.count = search.count.wrapping_add(1);
 
-        let mut asked =
-            self.likely_layout().intended(self.node.ring.load().state(), group, self.node.quorum.n_val);
+        let mut asked = self.intended(group);
         if !asked.iter().any(|node| self.reaches(*node)) {
             search.obstacle = Some(Box::new((self.without_majority(group, &asked), now)));
         }

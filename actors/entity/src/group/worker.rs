@@ -4,6 +4,7 @@
 mod damage;
 mod entries;
 mod moving;
+mod preferences;
 mod round;
 
 use crate::call::context::SharedValues;
@@ -18,9 +19,9 @@ use crate::store::disk::{GroupId, Table};
 use crate::store::placement;
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use futures_util::future::BoxFuture;
+use preferences::Preferences;
 use ringwork_cluster::context::entity_hooks;
 use ringwork_core::cluster::membership::{ClusterState, TargetKey};
-use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::internal::features::DISK_HEALTH;
 use ringwork_core::knobs;
@@ -30,7 +31,6 @@ use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Permit, Permits, Postbox, Posted};
 use ringwork_platform::time::Moment;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -186,24 +186,10 @@ pub(crate) struct GroupWorker {
     is_round_posted: bool,
     is_tick_due: bool,
     timer: Option<(Moment, SpawnHandle)>,
-    /// See [`placement::versions`], with the metadata that they are from.
-    versions: (BTreeMap<NodeId, u64>, Weak<Metadata>),
+    preferences: Preferences,
     copies: Arc<tokio::sync::Semaphore>,
     /// The view that the reachable members are from.
     view: Weak<RingView>,
-}
-
-/// The nodes that should have a group, beginning with the one that should lead.
-fn intended(
-    local: &NodeState,
-    state: &ClusterState,
-    versions: &BTreeMap<NodeId, u64>,
-    id: GroupId,
-) -> Vec<NodeId> {
-    let copies = local.creation.get().map_or(0, |(creation, _)| creation.copies);
-    let mut intended = local.caller.likely_layout().intended(state, id, copies);
-    intended.sort_by_key(|node| Reverse(versions.get(node)));
-    intended
 }
 
 impl GroupWorker {
@@ -230,7 +216,7 @@ impl GroupWorker {
             is_round_posted: false,
             is_tick_due: false,
             timer: None,
-            versions: Default::default(),
+            preferences: Preferences::default(),
             view: Weak::new(),
             copies,
         });
@@ -326,9 +312,9 @@ impl GroupWorker {
 
     /// Adds the group if it is not here.
     fn hosted(&mut self, id: GroupId) -> &mut Group {
-        let (local, versions) = (&self.local, &self.versions.0);
+        let (local, preferences) = (&self.local, &self.preferences);
         self.groups.entry(id).or_insert_with(|| Group {
-            intended: intended(local, local.node.ring.load().state(), versions, id),
+            intended: preferences.intended(local, local.node.ring.load().state(), id),
             ..Group::default()
         })
     }
@@ -397,7 +383,7 @@ impl GroupWorker {
     fn place_groups(&mut self, state: &ClusterState) {
         let NodeState { node, caller, .. } = &*self.local;
         for id in caller.likely_layout().groups().skip(self.number).step_by(node.spawner.shard_count()) {
-            let intended = intended(&self.local, state, &self.versions.0, id);
+            let intended = self.preferences.intended(&self.local, state, id);
             if intended.contains(&node.id) || self.groups.contains_key(&id) {
                 self.groups.entry(id).or_default().intended = intended;
             }
@@ -449,16 +435,10 @@ impl GroupWorker {
 
         let before = std::mem::replace(&mut self.round_input, now);
 
-        let mut has_other_versions = false;
-        if let Some(metadata) = self.is_tick_due.then(|| node.metadata.current())
-            && !std::ptr::eq(self.versions.1.as_ptr(), &*metadata)
-        {
-            let versions = placement::versions(&metadata);
-            has_other_versions = versions != self.versions.0;
-            self.versions = (versions, Arc::downgrade(&metadata));
-        }
-
-        if before.target != self.round_input.target || has_other_versions {
+        let has_other_target = before.target != self.round_input.target;
+        let has_other_preferences =
+            (self.is_tick_due || has_other_target) && self.preferences.refresh(local, state);
+        if has_other_target || has_other_preferences {
             self.place_groups(state);
         }
         if self.is_tick_due {

@@ -1,6 +1,7 @@
 //! Which group has a key, which nodes should be its voters, and which of them should lead.
 
 use crate::store::disk::GroupId;
+use crate::store::locations::Locations;
 use crate::store::rows::Address;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::cluster::metadata::Metadata;
@@ -24,6 +25,9 @@ pub(crate) const VISITORS_FEATURE: &str = "entity-visitors";
 pub(crate) const ARCHIVE_FEATURE: &str = "entity-archive";
 
 pub(crate) const WORKFLOWS_FEATURE: &str = "entity-workflows";
+
+/// The feature of [`Locations`]. Nodes with and without it would move a group back and forth.
+pub(crate) const LOCATIONS_FEATURE: &str = "entity-locations";
 
 /// A feature that ends with how often the versions of the program's entities have been raised.
 const VERSIONS: &str = "entity-versions-";
@@ -63,8 +67,20 @@ impl Layout {
         (usize::from(self.size.partition_of(&address.hash()).0) * self.count / self.size.count()) as GroupId
     }
 
+    /// The nodes that should be the voters.
+    pub(crate) fn intended(
+        self,
+        state: &ClusterState,
+        locations: &Locations,
+        group: GroupId,
+        copies: usize,
+    ) -> Vec<NodeId> {
+        let owners = self.owners(state, group, copies);
+        locations.spread(group, &owners).unwrap_or(owners)
+    }
+
     /// The first distinct owners in the ring's target, from the group's first partition on.
-    pub(crate) fn intended(self, state: &ClusterState, group: GroupId, copies: usize) -> Vec<NodeId> {
+    pub(crate) fn owners(self, state: &ClusterState, group: GroupId, copies: usize) -> Vec<NodeId> {
         let owners = state.target().owners();
         let first = (usize::from(group) * owners.len()).div_ceil(self.count);
         let (before, behind) = owners.split_at(first % owners.len());
@@ -80,5 +96,17 @@ impl Layout {
             }
         }
         nodes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_are_bounded() {
+        let count = |size: u32, nodes| Layout::for_nodes(size.try_into().unwrap(), nodes).count;
+        assert_eq!([count(60, 1), count(2400, 3), count(2400, 10)], [60, 768, 2400]);
+        assert_eq!(count(65_536, 300), GROUPS_MAX);
     }
 }

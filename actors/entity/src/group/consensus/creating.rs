@@ -8,6 +8,7 @@
 
 use super::opening::{COPIED_KEY, Failure, creation_writes, disk_writes};
 use super::{Consensus, hand_over};
+use crate::call::known_locations::usable_locations;
 use crate::call::protocol::{Creation, Fault, Greeting, Progress, Request};
 use crate::error::EntityError;
 use crate::group::worker::{Event, Stored};
@@ -298,8 +299,10 @@ impl Consensus {
         let are_all_new = greetings.keys().all(|node| self.local.caller.knows_large_clusters(*node));
         let layout = Layout::for_nodes(state.size(), if are_all_new { greetings.len() } else { 1 });
 
+        let locations = usable_locations(&self.local.node, state);
         let voter = |node| Some((greetings.get(&node)?.disk, node));
-        let voters = |group| layout.intended(state, group, copies).into_iter().map(voter).collect();
+        let voters =
+            |group| layout.intended(state, &locations, group, copies).into_iter().map(voter).collect();
         let voters = layout.groups().map(voters).collect::<Option<_>>()?;
         Some(Creation { id: self.local.random(), copies, voters })
     }

@@ -2,6 +2,7 @@
 
 use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
+use crate::call::known_locations::usable_locations;
 use crate::call::method::{HIDDEN, Kind};
 use crate::call::protocol::{Answer, Identity, Lags, ReplyTo, encode_with_cut, split_cut};
 use crate::error::EntityError;
@@ -143,9 +144,10 @@ impl Replicas for Consensus {
 
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
         let (creation, _) = self.local.creation.get()?;
-        let layout = self.local.caller.likely_layout();
+        let (layout, locations) =
+            (self.local.caller.likely_layout(), usable_locations(&self.local.node, state));
         let loses_majority = |group: &_| {
-            let voters = layout.intended(state, *group, creation.copies);
+            let voters = layout.intended(state, &locations, *group, creation.copies);
             2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
         };
         let groups = Vec::from_iter(layout.groups().filter(loses_majority));
@@ -247,6 +249,7 @@ impl Health for Consensus {
         let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
+            .chain(is_claimant.then(|| self.too_small_locations(&state)).flatten().map(|text| (false, text)))
             .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).chain(self.too_many_groups()).map(|why| (true, why)))
             .chain(
@@ -388,6 +391,21 @@ impl Consensus {
             .filter(|it| self.exist() && it.count < it.size.count())?;
         let shortage = scale::shortage(layout.count, "groups of entities", nodes)?;
         Some(format!("{shortage}; docs/large-clusters.md says how to get more"))
+    }
+
+    /// With too few locations, the warning about the ring says it all.
+    fn too_small_locations(&self, state: &Arc<ClusterState>) -> Option<String> {
+        let copies = self.local.creation.get()?.0.copies;
+        let (layout, locations) = (self.local.caller.likely_layout(), self.local.caller.locations(state));
+        locations.losses_max(copies)?;
+
+        let is_exposed =
+            |group: &_| locations.spread(*group, &layout.owners(state, *group, copies)).is_none();
+        let count = layout.groups().filter(is_exposed).count();
+        (count > 0).then(|| {
+            let groups = counted(count, "group", "groups");
+            format!("the loss of one location can stop {groups}; add nodes to the smallest locations")
+        })
     }
 
     fn stuck_build(&self) -> Option<String> {

@@ -51,6 +51,7 @@ impl EntityBuilder for Registry {
             placement::VISITORS_FEATURE,
             placement::WORKFLOWS_FEATURE,
             placement::ARCHIVE_FEATURE,
+            placement::LOCATIONS_FEATURE,
         ]
         .into_iter();
         let known = known.filter(|_| !planted(Mutant::HideCollectionsFeature)).map(str::to_owned);

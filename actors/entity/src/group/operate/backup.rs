@@ -64,8 +64,8 @@ pub(crate) async fn read(
             .for_each(|node| caller.send(*node, Request::KeepSnapshot { id }, WITHIN, ReplyTo::default()));
     }
 
-    let intended =
-        caller.known_layout()?.intended(caller.node.ring.load().state(), group, caller.node.quorum.n_val);
+    caller.known_layout()?;
+    let intended = caller.intended(group);
     members.sort_by_key(|node| !intended.contains(node));
     for node in caller.known_leader(group).into_iter().chain(members) {
         let request = Request::ReadSnapshot { id, group, from: Blob(from.clone()), bytes };

@@ -191,10 +191,11 @@ async fn survey(local: &NodeState) -> Vec<Survey> {
     let copies = local.creation.get().map_or(local.node.quorum.n_val, |(creation, _)| creation.copies);
     let members = state.members().filter(|(_, member)| member.status() != Status::Joining);
     let (members, layout) = (Vec::from_iter(members.map(|(node, _)| node)), caller.likely_layout());
+    let locations = caller.locations(&state);
 
     // Asking each member about each group would take a million requests with 350 nodes.
     let begin = async |group| {
-        let intended = layout.intended(&state, group, copies);
+        let intended = layout.intended(&state, &locations, group, copies);
         let (replicas, silent, rows) = Default::default();
         let mut survey = Survey { group, intended: intended.clone(), replicas, silent, rows };
         if scale::is_large(members.len()) {

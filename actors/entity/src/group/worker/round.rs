@@ -188,7 +188,7 @@ impl GroupWorker {
         }
         if self.round_input.may_vote {
             // A leader of an earlier version makes way even if that interrupts something.
-            let version = |node| self.versions.0.get(node);
+            let version = |node| self.preferences.versions.get(node);
             let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version);
             replica.tick(input, is_current && group.leader.as_ref().is_some_and(Leader::is_busy));
         }
