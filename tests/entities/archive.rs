@@ -119,6 +119,36 @@ impl Site {
 }
 
 #[test]
+fn an_archive_reads_a_new_authority() {
+    let [directory, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [own, trusted] = [&directory, &other].map(|place| {
+        let create =
+            Command::new(LEDGER).args(["cert", "create", "node1=127.0.0.1"]).current_dir(place).output();
+        assert!(create.unwrap().status.success());
+        place.path().join("certificates")
+    });
+    let launch = launch(directory.path()).set(&[&format!("security.certificates={}/node1", own.display())]);
+    let source = Site { node: launch.attempt().unwrap(), directory };
+    source.deposit("ann", 1);
+    drop(source.archive(""));
+
+    let (mut command, errors) = (Command::new(LEDGER), source.path("errors"));
+    command.args([
+        "backup",
+        &source.path("a"),
+        "--follow",
+        "--node",
+        &format!("https://{}", source.node.address),
+    ]);
+    command.env("RINGWORK_CERTIFICATES", &trusted).stderr(std::fs::File::create(&errors).unwrap());
+    let _service = Service(command.spawn().unwrap());
+    wait_until("it fails", || std::fs::read_to_string(&errors).unwrap().contains("no secure connection"));
+
+    std::fs::copy(own.join("authority.pem"), trusted.join("authority.pem")).unwrap();
+    source.next_second();
+}
+
+#[test]
 fn any_second_is_restored() {
     let source = Site::new(8);
     source.deposit("ann", 1);

@@ -198,7 +198,7 @@ impl Following<'_> {
         }
 
         let (client, arguments) =
-            (self.nodes.current().clone(), BackupArguments { full: true, ..self.arguments.clone() });
+            (self.nodes.current(), BackupArguments { full: true, ..self.arguments.clone() });
         let task = actix_rt::spawn(async move { take(&client, &arguments).await });
         self.taking = Some(Taking { span: span.number, segment: span.next_segment, task });
     }
@@ -225,7 +225,7 @@ impl Following<'_> {
             from_ms: reach.ended_ms,
         });
         self.archive.save()?;
-        announce(self.nodes.current(), &manifest, self.arguments.node.json, output).await
+        announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await
     }
 
     /// The newest base stays, however old it is.

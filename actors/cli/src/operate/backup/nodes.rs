@@ -4,7 +4,7 @@ use super::{Patience, RETRIED_FOR, RETRY_PAUSE, warn};
 use awc::http::Method;
 use bytes::Bytes;
 use ringwork_server::command::client::{CliError, NodeClient};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 /// A service outlasts an outage of the cluster. After this time it leaves the next attempt to its manager.
@@ -13,9 +13,13 @@ const SILENT_AFTER: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Nodes {
-    clients: Vec<NodeClient>,
+    clients: Vec<RefCell<NodeClient>>,
     failures: Cell<usize>,
     retried_for: Duration,
+}
+
+fn client_of(url: &str) -> Result<NodeClient, CliError> {
+    Ok(NodeClient::new(url)?.for_large_items().with_answer_timeout(super::ANSWER_TIMEOUT))
 }
 
 /// One attempt.
@@ -46,10 +50,8 @@ async fn until_silent(client: &NodeClient) -> CliError {
 impl Nodes {
     /// `urls` has commas between them.
     pub(super) fn new(urls: &str, is_service: bool) -> Result<Self, CliError> {
-        let client = |url: &str| {
-            Ok(NodeClient::new(url.trim())?.for_large_items().with_answer_timeout(super::ANSWER_TIMEOUT))
-        };
-        let clients = urls.split(',').map(client).collect::<Result<_, CliError>>()?;
+        let clients =
+            urls.split(',').map(|url| client_of(url.trim()).map(RefCell::new)).collect::<Result<_, _>>()?;
         Ok(Self {
             clients,
             failures: Cell::new(0),
@@ -57,8 +59,20 @@ impl Nodes {
         })
     }
 
-    pub(super) fn current(&self) -> &NodeClient {
-        &self.clients[self.failures.get() % self.clients.len()]
+    pub(super) fn current(&self) -> NodeClient {
+        self.clients[self.failures.get() % self.clients.len()].borrow().clone()
+    }
+
+    /// A service runs for longer than a certificate is valid.
+    fn read_certificates_again(&self) {
+        for client in &self.clients {
+            let renewed = client_of(client.borrow().url());
+            match renewed {
+                Ok(renewed) => *client.borrow_mut() = renewed,
+                // The files may be half written.
+                Err(error) => return warn(&error.to_string()),
+            }
+        }
     }
 
     pub(super) async fn insist<T>(
@@ -67,15 +81,17 @@ impl Nodes {
     ) -> Result<T, CliError> {
         let (mut patience, mut warn_at) = (Patience::new(), WARN_EVERY / 5);
         loop {
+            let client = self.current();
             let asked = tokio::select! {
-                answer = ask(self.current()) => answer,
-                error = until_silent(self.current()), if self.clients.len() > 1 => Err(error),
+                answer = ask(&client) => answer,
+                error = until_silent(&client), if self.clients.len() > 1 => Err(error),
             };
             match asked {
                 Err(error) if Patience::may_pass(&error) && patience.failed() < self.retried_for => {
                     if patience.failed() > warn_at {
                         warn(&format!("trying again: {error}"));
                         warn_at = patience.failed() + WARN_EVERY;
+                        self.read_certificates_again();
                     }
                     self.failures.update(|count| count + 1);
                     tokio::time::sleep(RETRY_PAUSE).await;
