@@ -5,6 +5,7 @@ use super::cluster::understood;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::internal::scale;
+use ringwork_core::limits::TARGET_N;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, printable, write_line,
 };
@@ -123,6 +124,7 @@ impl Findings {
         } else if let Some(count @ 1..) = sharing(&ring.node_violations).filter(|_| ring.pending.is_empty()) {
             let found = format!("for {count} of {} partitions, two copies share a node", ring.ring_size);
             let advice = match holders == replicas && !ring.ring_size.is_multiple_of(holders) {
+                _ if replicas > TARGET_N => "placement keeps only four copies apart; join more nodes",
                 true => "join another node; on these nodes, no placement of this ring keeps the copies apart",
                 false => "try 'ringwork cluster rebalance', or join another node",
             };

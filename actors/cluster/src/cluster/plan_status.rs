@@ -124,10 +124,15 @@ fn lasting_crowding(owners: &[NodeId], n_val: usize) -> Option<String> {
         (*first..first + n_val).any(|one| (*first..one).any(|other| owner(one) == owner(other)))
     };
     let (crowded, size) = ((0..owners.len()).filter(is_crowded).count(), owners.len());
+
+    let advice = match n_val > TARGET_N {
+        true => "placement keeps only four copies apart",
+        false => "more nodes, or a ring whose size is a multiple of their number, keep them apart",
+    };
     (crowded > 0 && BTreeSet::from_iter(owners).len() >= n_val).then(|| {
         format!(
             "for {crowded} of {size} partitions, two of the {n_val} copies stay on one node, and are lost together; \
-             more nodes, or a ring whose size is a multiple of their number, keep them apart"
+             {advice}"
         )
     })
 }
