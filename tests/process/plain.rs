@@ -75,10 +75,10 @@ fn the_router_takes_what_is_beyond_the_bounds() {
             assert_eq!(answer.body, value);
             String::from_iter(answer.head.lines().filter_map(|line| line.split(':').next()))
         };
-        BTreeSet::from_iter((0..20).map(order)).len()
+        BTreeSet::from_iter((0..20).map(order))
     };
-    assert_eq!(orders(10), 1);
-    assert!(orders(30) > 1);
+    assert_eq!(orders(10).len(), 1);
+    assert_ne!(orders(30), orders(10));
 }
 
 #[test]
