@@ -197,7 +197,7 @@ fn unequal_zones_can_lose_one() {
         let command = |line| run(cluster.node(0), line);
         wait_until("the commit", || command("cluster plan").and_then(|_| command("cluster commit")).is_ok());
         cluster.wait_settled();
-        command("doctor").unwrap_or_else(|found| found).contains("add nodes to the smallest locations")
+        command("doctor").unwrap_or_else(|found| found).contains("the loss of one location can stop")
     };
     assert!(!is_exposed_after_commit(&cluster));
 

@@ -4,7 +4,6 @@
 use crate::store::disk::GroupId;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::NodeId;
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -12,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// of their share. Otherwise one misspelled location would send all data to one node.
 const SHARES_MAX: usize = 2;
 
-/// Where the owners of the ring's target are, if they have a location. The default moves no voter.
+/// Where the owners of the ring's target are. The default moves no voter.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Locations {
     /// The location of each node, as an index of `nodes`.
@@ -22,28 +21,43 @@ pub(crate) struct Locations {
 
 impl Locations {
     pub(crate) fn of(state: &ClusterState) -> Self {
-        let located = state.members().filter_map(|(node, it)| Some((node, it.location.value().as_deref()?)));
-        let owners = LazyCell::new(|| BTreeSet::from_iter(state.target().owners()));
-        Self::new(located.filter(|(node, _)| owners.contains(node)))
+        let owners = BTreeSet::from_iter(state.target().owners());
+        let members = state.members().filter(|(node, _)| owners.contains(node));
+        Self::new(members.map(|(node, member)| (node, member.location.value().as_deref())))
     }
 
-    fn new<'a>(members: impl Iterator<Item = (NodeId, &'a str)>) -> Self {
+    /// As in the ring, a node without a location has one of its own, and a single name does not count.
+    fn new<'a>(members: impl Iterator<Item = (NodeId, Option<&'a str>)>) -> Self {
         let (mut this, mut named) = (Self::default(), BTreeMap::new());
         for (node, name) in members {
-            let location = *named.entry(name).or_insert(this.nodes.len());
-            this.nodes.resize(named.len(), Vec::new());
+            let next = this.nodes.len();
+            let location = name.map_or(next, |name| *named.entry(name).or_insert(next));
+            if location == next {
+                this.nodes.push(Vec::new());
+            }
             this.nodes[location].push(node);
             this.of_node.insert(node, location);
         }
-        this
+        if named.len() < 2 { Self::default() } else { this }
     }
 
     fn count(&self, voters: &[NodeId], location: usize) -> usize {
         voters.iter().filter(|voter| self.of_node.get(voter) == Some(&location)).count()
     }
 
+    /// The most groups that the loss of one location stops, of those that could lose a node.
+    pub(crate) fn most_stopped(&self, groups: impl Iterator<Item = Vec<NodeId>>) -> usize {
+        let mut stopped = vec![0; self.nodes.len()];
+        for voters in groups.filter(|voters| voters.len() > 2) {
+            for location in BTreeSet::from_iter(voters.iter().filter_map(|voter| self.of_node.get(voter))) {
+                stopped[*location] += usize::from(2 * self.count(&voters, *location) >= voters.len());
+            }
+        }
+        stopped.into_iter().max().unwrap_or(0)
+    }
+
     /// How many of its voters a group can lose. `None` if there are so few locations that one must have more.
-    pub(crate) fn losses_max(&self, voters: usize) -> Option<usize> {
+    fn losses_max(&self, voters: usize) -> Option<usize> {
         Some(voters.saturating_sub(1) / 2).filter(|losses| losses * self.nodes.len() >= voters)
     }
 
@@ -81,10 +95,12 @@ mod tests {
     }
 
     /// Each letter of `zones` is the location of a node; `-` is none.
+    fn locations(zones: &str) -> Locations {
+        Locations::new((0..zones.len()).map(|at| (node(at), Some(&zones[at..=at]).filter(|it| *it != "-"))))
+    }
+
     fn spread(zones: &str, group: GroupId, voters: &[usize]) -> Option<Vec<usize>> {
-        let members = (0..zones.len()).map(|at| (node(at), &zones[at..=at])).filter(|it| it.1 != "-");
-        let voters =
-            Locations::new(members).spread(group, &Vec::from_iter(voters.iter().copied().map(node)))?;
+        let voters = locations(zones).spread(group, &Vec::from_iter(voters.iter().copied().map(node)))?;
         Some(voters.iter().map(|node| node.0[0].into()).collect())
     }
 
@@ -94,6 +110,7 @@ mod tests {
             ("aabbc", &[0, 2, 4][..], &[0, 2, 4][..]),
             ("aabbc", &[0, 2, 1], &[0, 2, 4]),
             ("aabbc", &[1, 0, 3], &[1, 4, 3]),
+            ("aabb-", &[0, 2, 3], &[0, 2, 4]),
             ("aabc--", &[0, 4, 5], &[0, 4, 5]),
             ("aaabbc", &[0, 3, 1, 4, 2], &[0, 3, 1, 4, 5]),
             ("aaabbc", &[0, 1, 2, 3, 5], &[0, 1, 4, 3, 5]),
@@ -106,7 +123,7 @@ mod tests {
     #[test]
     fn nothing_moves_in_vain() {
         assert_eq!(spread("aaabbb", 0, &[0, 1, 2]), None);
-        assert_eq!(spread("aabb-", 0, &[0, 1, 2]), None);
+        assert_eq!(spread("aa---", 0, &[0, 1, 2]), None);
         assert_eq!(spread("aabbcc", 0, &[0, 1]), None);
         assert_eq!(spread("aabbcc", 0, &[0, 1, 2, 3]), None);
     }
@@ -115,6 +132,14 @@ mod tests {
     fn a_small_location_is_spared() {
         assert_eq!(spread("aaabbc", 0, &[0, 3, 1]), Some(vec![0, 3, 5]));
         assert_eq!(spread("aaabbbc", 0, &[0, 3, 1]), None);
+    }
+
+    #[test]
+    fn the_worst_location_is_counted() {
+        let groups = [[0, 1, 2], [0, 1, 4], [0, 2, 3], [0, 2, 4]].map(|voters| voters.map(node).to_vec());
+        let stopped =
+            ["aabbc", "abcde", "aaaaa"].map(|zones| locations(zones).most_stopped(groups.iter().cloned()));
+        assert_eq!(stopped, [2, 0, 0]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::group::node_state::Summary;
 use crate::group::operate::{backup, outbox};
 use crate::group::worker::{Change, Event};
 use crate::store::disk::logs_id;
+use crate::store::locations::Locations;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -249,7 +250,7 @@ impl Health for Consensus {
         let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
-            .chain(is_claimant.then(|| self.too_small_locations(&state)).flatten().map(|text| (false, text)))
+            .chain(is_claimant.then(|| self.exposed_groups(&state)).flatten().map(|text| (false, text)))
             .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).chain(self.too_many_groups()).map(|why| (true, why)))
             .chain(
@@ -393,19 +394,16 @@ impl Consensus {
         Some(format!("{shortage}; docs/large-clusters.md says how to get more"))
     }
 
-    /// With too few locations, the warning about the ring says it all.
-    fn too_small_locations(&self, state: &Arc<ClusterState>) -> Option<String> {
-        let copies = self.local.creation.get()?.0.copies;
-        let (layout, locations) = (self.local.caller.likely_layout(), self.local.caller.locations(state));
-        locations.losses_max(copies)?;
+    /// A warning of groups that have their majority in one location.
+    fn exposed_groups(&self, state: &Arc<ClusterState>) -> Option<String> {
+        let (copies, layout) = (self.local.creation.get()?.0.copies, self.local.caller.likely_layout());
+        let (real, used) = (Locations::of(state), self.local.caller.locations(state));
+        let count =
+            real.most_stopped(layout.groups().map(|group| layout.intended(state, &used, group, copies)));
 
-        let is_exposed =
-            |group: &_| locations.spread(*group, &layout.owners(state, *group, copies)).is_none();
-        let count = layout.groups().filter(is_exposed).count();
-        (count > 0).then(|| {
-            let groups = counted(count, "group", "groups");
-            format!("the loss of one location can stop {groups}; add nodes to the smallest locations")
-        })
+        let advice = if real == *used { "use three or more of similar size" } else { "upgrade all nodes" };
+        let groups = counted(count, "group", "groups");
+        (count > 0).then(|| format!("the loss of one location can stop {groups}; {advice}"))
     }
 
     fn stuck_build(&self) -> Option<String> {
