@@ -7,6 +7,7 @@ use ringwork_core::wire::frame::{FrameHeader, FrameKind};
 use ringwork_core::wire::handshake::Purpose;
 use ringwork_runtime::net::{Channel, LinkError, NetworkLimits, PeerSpec};
 use ringwork_runtime::platform::spawner::Placement;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -303,7 +304,19 @@ fn a_starved_node_does_not_time_out_its_peers() {
     run(async {
         let limits = NetworkLimits { ping_after: Duration::from_millis(30), ..quick() };
         let hasty = NetworkLimits { silence_max: Duration::from_millis(300), ..limits };
-        let (a, b) = (start(1, Placement::Here, hasty), start(2, Placement::Own(1), limits));
+        let (a, b) = (start(1, Placement::Here, hasty), start(2, Placement::Own(1), quick()));
+
+        // With frequent pings, b would expect them of a too, and close a connection that lags behind the other one.
+        let (network, (_running, ended)) = (b.network.clone(), mpsc::channel::<()>());
+        #[allow(clippy::disallowed_methods)] // it goes on while this thread is starved
+        std::thread::spawn(move || {
+            while ended.recv_timeout(limits.ping_after) == Err(RecvTimeoutError::Timeout) {
+                for channel in Channel::ALL {
+                    let _ = network.send(id(1), channel, ECHO, 1, |_| Ok(()));
+                }
+            }
+        });
+
         meet(&[&a, &b]).await;
         for _ in 0..3 {
             #[allow(clippy::disallowed_methods)] // the thread is starved on purpose
