@@ -6,7 +6,7 @@ set -euo pipefail
 if [ $# -eq 0 ]; then
   # The cfg keeps cargo from taking the result of a plain `cargo doc` for this one.
   RUSTDOC="$(realpath "$0")" RUSTDOCFLAGS="-D warnings --cfg with_json" \
-    exec cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going
+    exec cargo doc --locked --workspace --lib --features ringwork/simulation --no-deps --document-private-items --keep-going
 fi
 
 # Here cargo calls this script in place of rustdoc. JSON output is unstable. Build scripts would run again if they saw

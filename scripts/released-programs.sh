@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0 8d0a28a1
+[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0 8d0a28a1 dde38ead
 
 for release in "$@"; do
   commit="$(git rev-parse --verify "$release^{commit}" | cut -c1-7)"

@@ -3,14 +3,14 @@
 # tests/process/cluster/upgrade.rs: nodes are replaced one by one under load, and nodes of each release join a cluster
 # of the other.
 #
-#   scripts/upgrade.sh                       from 8d0a28a1
+#   scripts/upgrade.sh                       from dde38ead
 #   scripts/upgrade.sh COMMIT                from another one
 #   RINGWORK_OLD=PROGRAM scripts/upgrade.sh  with a program that is there already
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [ -z "${RINGWORK_OLD:-}" ]; then
-  commit="$(git rev-parse --short --verify "${1:-8d0a28a1}^{commit}")"
+  commit="$(git rev-parse --short --verify "${1:-dde38ead}^{commit}")"
   tree="$PWD/target/upgrade/$commit"
   [ -e "$tree/Cargo.toml" ] || git worktree add --detach "$tree" "$commit"
   (cd "$tree" && CARGO_TARGET_DIR="$tree/target" cargo build --release --locked --bin ringwork)

@@ -5,12 +5,13 @@ copies of the samples that are kept.
 
   tests/drills/stored_sample.py PROGRAM COMMIT [KIND]   writes tests/process/stored/COMMIT-*.{tar.gz,json}
 
-PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat` and `auction`,
-and `ledger` of tests/entities, must be in the same directory.
+PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat`, `auction` and
+`shop`, and `ledger` of tests/entities, must be in the same directory.
 `alone` is one node that was stopped in peace. `cluster` is three nodes that were killed: one was down and hints wait for
 it, one was being given partitions, and one idempotency key got two ids on two sides that did not see each other.
 `actors` and `timers` are one killed node each, of those two examples. `entities` is one killed node of `ledger`, and
 `groups` is three that were stopped in peace. All samples of one node also have backups of it.
+`shop` is one killed node with collections, indexes and waiting runs. Its backups are an archive.
 `link` is a source with a paused link, and its target, which lacks the last changes.
 Ports: PORT (24900) and the nine after it. It wants tar and faketime; nothing but Python's standard library."""
 import json, os, shutil, signal, subprocess, sys, time, urllib.parse
@@ -493,6 +494,50 @@ def groups(testbed: Testbed, out: str) -> None:
     keep(out, nodes, what)
 
 
+def shop(testbed: Testbed, out: str) -> None:
+    node = Node(testbed, 1, settings=("cluster.ring_size=8", "module.shop.pay_within_seconds=3000000000"), example="shop")
+    node.start()
+    archive = str(testbed.directory / "backups")
+
+    def place(order: str, user: str) -> None:
+        node.must("POST", f"/orders/{order}/place", {"user": user, "item": "tea", "count": 2})
+        until("it is reserved", lambda: node.json(f"/orders/{order}/show")["stage"] == "reserved")
+
+    def archived_until() -> str:
+        report = node.attempt("backup", archive, "--verify", "--json")
+        spans = [] if report.returncode else json.loads(report.stdout).get("archive")
+        return spans[-1][1] if spans else ""
+
+    def next_second() -> str:
+        now = time.strftime("%FT%TZ", time.gmtime())
+        until("the archive goes on", lambda: archived_until() > now, pause=0.3)
+        return archived_until()
+
+    node.must("POST", "/stock/tea/add", {"count": 100})
+    for number in range(10):
+        place(f"o{number}", "ann")
+    node.run("compact")
+    follower = node.launch("backup", archive, "--follow")
+    next_second()
+
+    # What follows is only in the changes of the archive, and in the journal.
+    place("o10", "bob")
+    earlier = {"at": next_second(), "free": node.json("/stock/tea/free")}
+    place("o11", "zo\u00eb")
+    node.must("POST", "/orders/o0/pay", {})
+    node.must("POST", "/orders/o1/cancel", {})
+    until("both have ended", lambda: node.json("/orders/o0/show")["stage"] == "shipped" and node.json("/stock/tea/free") == 78)
+    place("o12", "bob")
+    next_second()
+    follower.terminate()
+    follower.wait()
+
+    paths = ["/orders/open", "/orders/history?equal=ann", "/stock/tea/free", *(f"/orders/o{number}/show" for number in range(13))]
+    what = {"json": {path: node.json(path) for path in paths}, "earlier": earlier}
+    node.kill()
+    keep(out, [node], what)
+
+
 def exported(node: Node) -> list[object]:
     return [json.loads(line) for line in node.run("export").splitlines()]
 
@@ -556,7 +601,7 @@ def main():
     program, commit = os.path.abspath(sys.argv[1]), sys.argv[2]
     out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "process", "stored", commit)
     os.makedirs(os.path.dirname(out), exist_ok=True)
-    for make in (alone, cluster, actors, timers, entities, groups, link):
+    for make in (alone, cluster, actors, timers, entities, groups, shop, link):
         if len(sys.argv) == 4 and sys.argv[3] != make.__name__:
             continue
         with Testbed(program) as testbed:

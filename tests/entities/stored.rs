@@ -11,13 +11,16 @@ use std::process::Command;
 use tempfile::TempDir;
 
 const LEDGER: &str = env!("CARGO_BIN_EXE_ledger");
+const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 /// The first release with entities.
 const FOURTH: &str = "8d0a28a1";
+/// The first with collections, indexes, workflows and archives.
+const FIFTH: &str = "dde38ead";
 const SETTINGS: [&str; 2] = ["cluster.ring_size=8", "http.request_timeout=40s"];
 
 /// Unpacks a sample, and returns its directory and its expected contents.
-fn unpack(kind: &str) -> (TempDir, Value) {
-    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../process/stored/{FOURTH}-{kind}"));
+fn unpack(release: &str, kind: &str) -> (TempDir, Value) {
+    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../process/stored/{release}-{kind}"));
     let (packed, directory) = (sample.with_extension("tar.gz"), tempfile::tempdir().unwrap());
     let unpacked = Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(directory.path()).status();
     assert!(unpacked.unwrap().success());
@@ -118,7 +121,11 @@ fn check_receipts(node: &RunningNode) {
 
 #[test]
 fn a_killed_node_goes_on() {
-    let (directory, list) = unpack("entities");
+    [FOURTH, FIFTH].into_iter().for_each(check_killed_node);
+}
+
+fn check_killed_node(release: &str) {
+    let (directory, list) = unpack(release, "entities");
     let node = start(&directory.path().join("n1"));
     check_found(&node, &list);
     check_receipts(&node);
@@ -131,7 +138,11 @@ fn a_killed_node_goes_on() {
 
 #[test]
 fn a_backup_is_restored() {
-    let (directory, list) = unpack("entities");
+    [FOURTH, FIFTH].into_iter().for_each(check_backup);
+}
+
+fn check_backup(release: &str) {
+    let (directory, list) = unpack(release, "entities");
     let node = start(&directory.path().join("restored"));
     run(&node, &["restore", directory.path().join("backups").to_str().unwrap()]);
 
@@ -142,7 +153,11 @@ fn a_backup_is_restored() {
 
 #[test]
 fn a_stopped_cluster_goes_on() {
-    let (directory, list) = unpack("groups");
+    [FOURTH, FIFTH].into_iter().for_each(check_stopped_cluster);
+}
+
+fn check_stopped_cluster(release: &str) {
+    let (directory, list) = unpack(release, "groups");
     // The nodes have new addresses and find each other through their seeds.
     let nodes = launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(LEDGER.as_ref()));
     let mut cluster = Cluster::of(nodes.collect(), directory);
@@ -160,4 +175,54 @@ fn a_stopped_cluster_goes_on() {
     });
     cluster.stop(0);
     assert_eq!(cluster.ask(2, "POST", "/accounts/ann/deposit", r#"{"cents": 1}"#).body, "302");
+}
+
+fn start_shop(data: &Path) -> RunningNode {
+    let launch = Launch::new(data).by(SHOP.as_ref()).named("n1").set(&SETTINGS);
+    launch.set(&["module.shop.pay_within_seconds=3000000000"]).attempt().unwrap()
+}
+
+fn check_shop(node: &RunningNode, list: &Value) {
+    for (path, answer) in list["json"].as_object().unwrap() {
+        wait_until(&format!("{path} is {answer}"), || get(node, path) == *answer);
+    }
+
+    // Both runs have waited since the sample was made. The second takes its reservation out of a collection.
+    for path in ["/orders/o2/pay", "/orders/o12/cancel"] {
+        assert_eq!(node.ask("POST", path, "{}").status, 200);
+    }
+    wait_for_fields(node, "/orders/o2/show", &json!({ "stage": "shipped" }));
+    wait_until("the stock is free again", || get(node, "/stock/tea/free") == 78);
+    assert_eq!(get(node, "/orders/open")["entries"].as_array().unwrap().len(), 9);
+}
+
+#[test]
+fn collections_indexes_and_waiting_runs_go_on() {
+    let (directory, list) = unpack(FIFTH, "shop");
+    check_shop(&start_shop(&directory.path().join("n1")), &list);
+}
+
+#[test]
+fn an_archive_is_restored_to_its_end_and_to_a_second() {
+    let (directory, list) = unpack(FIFTH, "shop");
+    let restore = |name: &str, options: &[&str]| {
+        let node = start_shop(&directory.path().join(name));
+        let mut command = Command::new(SHOP);
+        command
+            .arg("restore")
+            .arg(directory.path().join("backups"))
+            .args(options)
+            .args(["--node", &node.url()]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        node
+    };
+    check_shop(&restore("latest", &[]), &list);
+
+    let node = restore("earlier", &["--at", list["earlier"]["at"].as_str().unwrap()]);
+    assert_eq!(get(&node, "/stock/tea/free"), list["earlier"]["free"]);
+    assert_eq!(
+        ["o10", "o11"].map(|order| get(&node, &format!("/orders/{order}/show"))["stage"].take()),
+        ["reserved", "new"]
+    );
 }

@@ -13,11 +13,12 @@ use std::process::Command;
 
 /// The released commits. The samples of the second one also have documents, users, and items of the example `notes`.
 /// The third adds data types, secondary indexes, durable actors, timers and backups. The fourth adds journals of
-/// its own and a link; tests/entities/stored.rs opens its entities.
+/// its own and a link; tests/entities/stored.rs opens its entities, and those of the fifth.
 const FIRST: &str = "53a7b6e";
 const SECOND: &str = "fb13881";
 const THIRD: &str = "ae17ef0";
 const FOURTH: &str = "8d0a28a1";
+const FIFTH: &str = "dde38ead";
 /// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
@@ -287,7 +288,7 @@ fn wait_for_json(node: SocketAddr, path: &str, expected: &Value) {
 
 #[test]
 fn all_data_of_a_gracefully_stopped_node_is_served() {
-    [FIRST, SECOND, THIRD, FOURTH].into_iter().for_each(check_node);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(check_node);
 }
 
 fn check_node(release: &str) {
@@ -308,7 +309,7 @@ fn check_node(release: &str) {
 
 #[test]
 fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
-    [FIRST, SECOND, THIRD, FOURTH].into_iter().for_each(check_cluster);
+    [FIRST, SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(check_cluster);
 }
 
 fn check_cluster(release: &str) {
@@ -340,7 +341,7 @@ fn check_cluster(release: &str) {
 
 #[test]
 fn all_data_of_a_backup_is_restored() {
-    for release in [THIRD, FOURTH] {
+    for release in [THIRD, FOURTH, FIFTH] {
         let directory = tempfile::tempdir().unwrap();
         let list = unpack(&format!("{release}-alone"), directory.path());
 
@@ -352,7 +353,7 @@ fn all_data_of_a_backup_is_restored() {
 
 /// Checks each sample of an example twice: on its data directory, and restored from its backup.
 fn check_example(program: &str, name: &str, check: impl Fn(&RunningNode)) {
-    for release in [THIRD, FOURTH] {
+    for release in [THIRD, FOURTH, FIFTH] {
         let (program, directory) = (example(program), tempfile::tempdir().unwrap());
         let list = unpack(&format!("{release}-{name}"), directory.path());
 
@@ -389,7 +390,7 @@ fn overdue_timers_fire() {
 
 #[test]
 fn a_rollback_starts_no_timer_again() {
-    [THIRD, FOURTH].into_iter().for_each(check_rollback);
+    [THIRD, FOURTH, FIFTH].into_iter().for_each(check_rollback);
 }
 
 fn check_rollback(release: &str) {
@@ -427,10 +428,14 @@ fn check_export(node: &RunningNode, expected: &Value) {
 
 #[test]
 fn a_link_sends_its_waiting_changes() {
+    [FOURTH, FIFTH].into_iter().for_each(check_link);
+}
+
+fn check_link(release: &str) {
     let directory = tempfile::tempdir().unwrap();
-    let list = unpack(&format!("{FOURTH}-link"), directory.path());
+    let list = unpack(&format!("{release}-link"), directory.path());
     let [source, target] =
-        ["n1", "n2"].map(|name| start_as(name, &program_for(FOURTH), &directory.path().join(name)));
+        ["n1", "n2"].map(|name| start_as(name, &program_for(release), &directory.path().join(name)));
     check_export(&source, &list["source"]);
     check_export(&target, &list["target"]);
 
