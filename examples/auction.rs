@@ -88,7 +88,7 @@ impl Command<Wallets> for Sale {
 
 async fn post(sale: Sale, id: CallId) -> Result<(), String> {
     let url = std::env::var("AUCTION_WEBHOOK").map_err(|error| format!("AUCTION_WEBHOOK: {error}"))?;
-    let request = awc::Client::new().post(url).insert_header(("idempotency-key", id.to_string()));
+    let request = http_client().post(url).insert_header(("idempotency-key", id.to_string()));
     let status = request.send_json(&sale).await.map_err(|error| error.to_string())?.status();
     if status.is_success() { Ok(()) } else { Err(format!("the webhook answers {status}")) }
 }

@@ -169,7 +169,7 @@ async fn ask(flow: &Flow<Order>, action: &str, id: CallId) -> Result<bool, Strin
     let sent_at = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let body = serde_json::json!({ "id": id, "order": flow.key(), "sent_at": sent_at });
 
-    let answer = flow.shared::<awc::Client>().post(format!("{url}/{action}")).send_json(&body).await;
+    let answer = flow.shared::<HttpClient>().post(format!("{url}/{action}")).send_json(&body).await;
     match answer.map_err(|error| error.to_string())?.status().as_u16() {
         200 => Ok(true),
         409 if action != "refund" => Ok(false),
@@ -179,7 +179,7 @@ async fn ask(flow: &Flow<Order>, action: &str, id: CallId) -> Result<bool, Strin
 
 pub(crate) fn main() -> std::process::ExitCode {
     let modules = Modules::default().entity::<Stock>().entity::<Order>().shared_settings::<Settings>("shop");
-    let modules = modules.shared(|| awc::Client::builder().disable_timeout().finish());
+    let modules = modules.shared(http_client);
     let modules = modules.public_files("/", include_folder!("shop-page"));
     let modules = modules.public_files("/", &[("login.js", include_bytes!("rooms-page/login.js"))]);
     let modules = modules.public_files("/", &[("page.css", include_bytes!("rooms-page/page.css"))]);

@@ -2,6 +2,7 @@
 #
 #   docker compose -f config/deploy/compose.yaml up --build --wait
 #   docker compose -f config/deploy/compose.yaml exec n1 sh -c 'ringwork cluster plan && ringwork cluster commit'
+#   docker compose -f config/deploy/compose.yaml exec n1 ringwork wait safe     # also between two restarts
 name: ringwork
 
 x-node: &node

@@ -79,7 +79,7 @@ spec:
             matchLabels: {app: ringwork}
       containers:
         - name: ringwork
-          image: ringwork:0.2.0
+          image: ringwork:0.3.0
           env:
             - name: POD
               valueFrom:
@@ -100,8 +100,10 @@ spec:
           livenessProbe:
             httpGet: {path: /health/live, port: http}
             timeoutSeconds: 5
+          # A restarted pod is ready when the next one may stop, so a rolling update waits for that.
           readinessProbe:
-            httpGet: {path: /health/ready, port: http}
+            httpGet: {path: /health/safe, port: http}
+            timeoutSeconds: 5
             periodSeconds: 5
           resources:
             requests: {cpu: 500m, memory: 1Gi}

@@ -27,6 +27,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not serve requests."
           description: "Its /health/ready has the reason."
+      - alert: RingworkDataLost
+        expr: max by (job) (ringwork_partitions_lost) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some keys have lost data on all of their replicas, and are refused."
+          description: "Run 'ringwork doctor', and keep store.damaged on every node. See docs/failures.md."
+      - alert: RingworkJoinNotCommitted
+        expr: max by (job) (ringwork_members_joining) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Nodes have asked to join, and hold no copies of the data yet."
+          description: "Run 'ringwork cluster plan' and 'ringwork cluster commit'."
       - alert: RingworkNotSettled
         expr: min by (job) (ringwork_settled) == 0
         for: 6h
@@ -78,7 +93,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has met damage on its disk."
-          description: "Check the disk. When the cluster is settled, delete store.damaged in the node's data directory."
+          description: "Check the disk. When 'ringwork wait safe' passes, delete store.damaged in the node's data directory."
       - alert: RingworkDamageDoesNotHeal
         expr: ringwork_store_keyspaces_damaged > 0
         for: 15m

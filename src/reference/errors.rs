@@ -417,6 +417,18 @@ pub(super) const CHANGES: &[Row] = &[
         "a node that the commit would admit is down",
         "start it and commit again; or `cluster leave` it, and plan again",
     ),
+    (
+        "409",
+        &["incompatible-node"],
+        "a node lacks a module, an entity or a feature of the cluster, or has a lower `quorum.n_val`",
+        "start it with the program and the settings of the members; the message names the difference",
+    ),
+    (
+        "409",
+        &["still-rebuilding"],
+        "`accept-loss` was run while a node still collects what is left of its data",
+        "start all members, and try again",
+    ),
     ("409", &["nothing-staged"], "there is nothing to plan or commit", "stage a change first"),
     ("409", &["no-plan"], "there is no plan to commit", "`ringwork cluster plan`"),
     (

@@ -1,5 +1,6 @@
 //! The settings of chat. The comments appear in `config/reference.toml`.
 
+use ringwork_server::settings::shared::SharedSettings;
 use ringwork_server::settings::{Kind, RetentionAge, Rule, SettingsOfModule, Size, Span};
 use ringwork_server::{declare, section};
 
@@ -41,3 +42,8 @@ section! {
         count: u64 = 0, Kind::Count { min: 0, max: 1_000_000_000 };
     }
 }
+
+ringwork_server::declare!(SharedSettings {
+    changing_data: &["chat.retention.age", "chat.retention.count"],
+    changing_answers: &["chat.text_bytes_max", "chat.visitors"]
+});

@@ -6,6 +6,7 @@ pub mod cluster;
 pub(crate) mod compact;
 pub(crate) mod doctor;
 pub mod handoff;
+pub(crate) mod loss;
 pub(crate) mod outbox;
 pub(crate) mod quarantine;
 pub mod repair;

@@ -8,20 +8,23 @@ use crate::operate::cluster::{self, ClusterArguments};
 use crate::operate::compact::{self, CompactArguments};
 use crate::operate::doctor::{self, DoctorArguments};
 use crate::operate::handoff::{self, HandoffArguments};
+use crate::operate::loss::{self, AcceptLossArguments};
 use crate::operate::quarantine::{self, QuarantineArguments};
 use crate::operate::repair::{self, RepairArguments};
 use crate::operate::replication::{self, ReplicationArguments};
 use crate::operate::ring::{self, RingArguments};
 use crate::operate::setting::{self, GetArguments, SetArguments, UnsetArguments};
-use crate::operate::status::{self, StatusArguments, WaitArguments};
+use crate::operate::status::{self, StatusArguments, WaitCommand};
 use crate::operate::user::{self, UserArguments};
 use crate::start::{self, Program, SettingsArguments, StartArguments};
 use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Parser, Subcommand};
 use ringwork_server::command::client::{CliError, conclude, conclude_in_json};
+use ringwork_server::command::source::refuse_url;
 use ringwork_server::modules::{CommandHelp, Modules, OwnCommand, ShownInHelp};
 use ringwork_server::settings::Settings;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -93,8 +96,8 @@ enum Command {
     Cert(CertificateArguments),
     /// Shows an overview of the cluster and one node.
     Status(StatusArguments),
-    /// Waits until a node is ready or the cluster is settled.
-    Wait(WaitArguments),
+    /// Waits until a node is ready, the cluster is settled, or it is safe to stop a node.
+    Wait(WaitCommand),
     /// Checks limits, clocks, disks, certificates and placement, and says what to do.
     Doctor(DoctorArguments),
     /// Copies all data of a running cluster into a directory, or verifies such a copy.
@@ -109,6 +112,8 @@ enum Command {
     Import(ImportArguments),
     /// Frees the disk space of deleted data now.
     Compact(CompactArguments),
+    /// Serves keys again whose data is lost on all replicas.
+    AcceptLoss(AcceptLossArguments),
 }
 
 /// The `main` of a program that is a node with `modules`. Without a command it starts, with the flags of
@@ -181,6 +186,14 @@ fn has_flag(matches: &ArgMatches, id: &str) -> bool {
         || matches.subcommand().is_some_and(|(_, inner)| has_flag(inner, id))
 }
 
+/// Checks all arguments that are paths, also those of the commands of modules.
+fn refuse_urls(matches: &ArgMatches) -> Result<(), CliError> {
+    let mut paths =
+        matches.ids().filter_map(|id| matches.try_get_many::<PathBuf>(id.as_str()).ok()?).flatten();
+    paths.try_for_each(|path| refuse_url(path))?;
+    matches.subcommand().map_or(Ok(()), |(_, inner)| refuse_urls(inner))
+}
+
 /// Prints the error, if there is one, and returns the exit code.
 fn report(outcome: Result<(), CliError>, in_json: bool) -> u8 {
     if in_json {
@@ -240,6 +253,10 @@ pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
     };
 
     let ((modules, own), in_json) = (modules.take_commands(), has_flag(&matches, "json"));
+    if let Err(error) = refuse_urls(&matches) {
+        return ExitCode::from(report(Err(error), in_json));
+    }
+
     if let Some(OwnCommand { run, .. }) =
         own.into_iter().find(|own| Some(own.command.get_name()) == matches.subcommand_name())
         && let Some((_, matches)) = matches.remove_subcommand()
@@ -294,7 +311,8 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::User(arguments) => user::run(arguments, &mut std::io::stdin(), out).await,
         Command::Cert(arguments) => certificate::run(arguments, out).await,
         Command::Status(arguments) => status::status(arguments, out).await,
-        Command::Wait(arguments) => status::wait(arguments, out).await,
+        Command::Wait(arguments) => status::wait_for(arguments, out).await,
+        Command::AcceptLoss(arguments) => loss::accept(arguments, out).await,
         Command::Doctor(arguments) => doctor::run(arguments, out).await,
         Command::Backup(arguments) => backup::backup(arguments, out).await,
         Command::Restore(arguments) => backup::restore(arguments, modules, out).await,

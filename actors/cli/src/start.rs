@@ -8,6 +8,7 @@ use ringwork_platform::open_files;
 use ringwork_runtime::node::Ending;
 use ringwork_server::command::client::{CliError, conclude};
 use ringwork_server::command::lifeline::{LIFELINE_FLAG, Lifeline};
+use ringwork_server::command::source::refuse_url;
 use ringwork_server::logging::{self, Log};
 use ringwork_server::modules::{Examples, Modules};
 use ringwork_server::server::{self, Recovery, Served};
@@ -36,6 +37,13 @@ pub struct StartArguments {
     /// damaged files are kept. Members of a cluster heal without it.
     #[arg(long, conflicts_with = "rebuild")]
     accept_loss: bool,
+    /// Start a new, single node with what can be read in the 'store.damaged' of this other data directory, in order to
+    /// export or back up that data. It runs no timers, effects or workflows.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["rebuild", "accept_loss"])]
+    salvage: Option<PathBuf>,
+    /// Delete this node's data of a module that it no longer runs. May be given more than once.
+    #[arg(long, value_name = "MODULE")]
+    drop_module: Vec<String>,
     /// Stop gracefully when the pipe on standard input closes; for programs that start nodes.
     #[arg(long = LIFELINE_FLAG, hide = true)]
     lifeline: bool,
@@ -70,6 +78,8 @@ pub struct SettingsArguments {
 impl SettingsArguments {
     /// The sources of settings. Flags override the environment and the file.
     pub fn sources(&self) -> Result<Sources, CliError> {
+        self.config.as_deref().map(refuse_url).transpose()?;
+
         let mut overrides = self.set.clone();
         if let Some(name) = &self.name {
             overrides.push(Override::new("node.name", name, "--name"));
@@ -181,10 +191,11 @@ async fn serve(
     let lifeline = arguments.lifeline.then(Lifeline::stdin).transpose();
     let mut lifeline = lifeline
         .map_err(|e| CliError::Usage(format!("--{} needs a pipe as standard input: {e}", LIFELINE_FLAG)))?;
-    let recovery = match (arguments.rebuild, arguments.accept_loss) {
-        (true, _) => Recovery::Rebuild,
-        (_, true) => Recovery::AcceptLoss,
-        _ => Recovery::None,
+    let recovery = Recovery {
+        rebuilds: arguments.rebuild,
+        accepts_loss: arguments.accept_loss,
+        salvaged_directory: arguments.salvage.clone(),
+        dropped_modules: arguments.drop_module.clone(),
     };
     let served = server::serve_as_process(settings, recovery, vec![log_level], modules).await;
     let served = served.map_err(|e| failed(e.to_string()))?;

@@ -7,6 +7,7 @@ pub mod rows;
 pub use crate::context::modules::Page;
 
 use crate::context::entity_hooks::SnapshotBackup;
+use crate::context::losses;
 use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
 use crate::partition::items::{decode_items, read_partition, standing};
@@ -14,6 +15,7 @@ use crate::partition::vnode::encode_item;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::losses::ranges_of;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
@@ -132,7 +134,8 @@ pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> 
     let service = service(node, service_name).map_err(BackupError::Wrong)?;
     node.modules.links.note_restore(service_name);
     let size = node.ring.load().size();
-    let replicas = node.quorum.n_val;
+    let copies = node.record().copies();
+    let replicas = copies.written;
     let sorted = node.spawner.on_pool_in_turn(move || {
         let mut by_replica: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
         for (first, item) in service.first_partitions(&items, size)?.into_iter().zip(&items) {
@@ -212,6 +215,11 @@ pub(crate) fn read_here<V: Vnode>(
 ) -> Result<Page, String> {
     let (bytes_max, needs_first) = size;
     let before = standing::<V>(node, partition)?;
+    let is_here =
+        |range| ranges_of(node.ring.load().size(), partition, node.copies()).any(|own| own == range);
+    if let Some(refusal) = losses::refusal(node, V::SERVICE, &is_here) {
+        return Err(refusal.to_string());
+    }
 
     let mut page = Page::default();
     read_partition(node, V::SERVICE, partition, |snapshot| {

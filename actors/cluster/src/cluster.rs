@@ -4,11 +4,13 @@
 
 pub mod administration;
 pub mod claimant;
+pub mod compatibility;
 pub mod founding;
 pub mod gossip_agent;
 pub mod introduction;
 pub mod joining;
 pub mod metadata_manager;
 pub(crate) mod plan_status;
+pub mod record_keeping;
 pub mod ring_manager;
 pub mod twin;

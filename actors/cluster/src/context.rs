@@ -7,7 +7,9 @@
 
 #[doc(hidden)]
 pub mod backlog;
+pub mod cluster_record;
 pub mod completeness;
+pub mod condition;
 #[doc(hidden)]
 pub mod disk;
 pub mod entity_hooks;
@@ -15,6 +17,7 @@ mod foreground;
 pub mod founding;
 pub mod handoff_monitor;
 pub mod links;
+pub mod losses;
 pub mod metadata;
 pub mod modules;
 pub mod node_calls;

@@ -3,4 +3,5 @@
 pub mod cluster_administration;
 pub mod handoff_metrics;
 pub(crate) mod handoff_status;
+pub mod safety;
 pub(crate) mod setting_administration;

@@ -218,7 +218,7 @@ impl AntiEntropy {
 
         let around = ScheduleInput {
             size: view.size(),
-            n: node.quorum.n_val,
+            n: node.copies_written(),
             ready: &ready,
             unverified: &unverified,
             holder: &holder,
@@ -262,7 +262,7 @@ impl AntiEntropy {
         let mut begun = BTreeSet::new();
         node.modules.links.of(name, |links| {
             self.for_links.retain(|partition, ticket| {
-                let mut pairs = pairs_of(view.size(), node.quorum.n_val, *partition).filter(is_up);
+                let mut pairs = pairs_of(view.size(), node.copies_written(), *partition).filter(is_up);
                 let is_done = pairs.all(|pair| self.schedule.was_compared(pair));
                 links.repaired.extend(is_done.then_some((*partition, *ticket)));
                 !is_done && held.contains(partition)
@@ -288,7 +288,7 @@ impl AntiEntropy {
             return;
         }
         let size = node.ring.load().size();
-        let n = node.quorum.n_val;
+        let n = node.copies_written();
         open.retain(|partition| !held.contains(partition) || self.schedule.is_verified(size, n, *partition));
         if node.unverified.compared(self.service.name(), &open) {
             node.note_verified();
@@ -299,7 +299,7 @@ impl AntiEntropy {
     fn note_refilled(&self, state: &ClusterState) {
         let node = &self.service.node();
         let mut open = node.refills.open(self.service.name(), state, node.id);
-        open.retain(|partition| self.schedule.is_verified(state.size(), node.quorum.n_val, *partition));
+        open.retain(|partition| self.schedule.is_verified(state.size(), node.copies_written(), *partition));
         if !open.is_empty() {
             node.refills.compared(self.service.name(), state, &open);
             node.note_complete();

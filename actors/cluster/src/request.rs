@@ -31,6 +31,7 @@ pub(crate) use replicas::{done, done_or_aborted, of_majority};
 #[doc(hidden)]
 pub use run::Runner;
 
+use crate::context::losses;
 use crate::partition::messages::{Lost, ReplyTo};
 use crate::partition::remote::Ask;
 use crate::partition::sealed_read::HINTS_MOVED;
@@ -40,6 +41,7 @@ use local_read::LocalRead;
 use read::ReadGather;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::vnode::{Item, Merged, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -186,7 +188,7 @@ impl<V: Vnode> Service<V> {
     /// The quorums for requests that do not name any: from the configuration, or as changed by an operator.
     #[doc(hidden)]
     pub fn quorum_defaults(&self) -> QuorumDefaults {
-        **self.0.quorum.load()
+        QuorumDefaults { n_val: self.0.node.copies(), ..**self.0.quorum.load() }
     }
 
     /// The preference list of a key, as this node sees the ring.
@@ -232,7 +234,7 @@ impl<V: Vnode> Service<V> {
     #[doc(hidden)]
     pub fn is_replica(&self, key: &[u8]) -> bool {
         let view = self.0.node.ring.load();
-        let list = view.primary_preflist(&KeyHash::of(V::SERVICE, key), self.0.node.quorum.n_val);
+        let list = view.primary_preflist(&KeyHash::of(V::SERVICE, key), self.0.node.copies());
         list.iter().any(|entry| entry.node == self.0.node.id)
     }
 
@@ -287,7 +289,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
 
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.
     pub async fn merge(&self, item: V::Item) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
-        let (rules, deadline) = self.begin()?;
+        let (rules, deadline, _copies) = self.begin_write()?;
         let (w, gather) = match self.send_to_all(item, rules, deadline) {
             Ok(gather) => (rules.w, gather),
             Err(refusal) => return Ok(WriteResult::refused(refusal)),
@@ -327,7 +329,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         // A vnode on this thread answers at once, so a loop of reads would never let other tasks run.
         consume_budget().await;
         let (rules, deadline) = self.begin()?;
-        if let Some(refusal) = self.service.not_serving() {
+        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost()) {
             return Ok(Err(ReadFailure::Refused(refusal)));
         }
 
@@ -349,7 +351,17 @@ impl<V: Vnode> KeyRequest<'_, V> {
             let gather = ReadGather::new(self.service, quorum, &preflist, command, deadline, local.take());
             let refusal = match gather.clone().carry_out(self.is_cautious).await {
                 Err(ReadFailure::Refused(refusal)) => refusal,
-                answered => return Ok(answered),
+                Ok(result)
+                    if result.degraded && self.has_only_asked_lost_replicas(&gather, deadline).await =>
+                {
+                    let why =
+                        "the replicas that have answered have lost their data, and have not fetched it again";
+                    return Ok(Err(ReadFailure::Refused(Refusal::Unavailable(why.to_owned()))));
+                }
+                // The loss may have been recorded during the read.
+                answered => {
+                    return Ok(self.lost().map_or(answered, |refusal| Err(ReadFailure::Refused(refusal))));
+                }
             };
             let has_moved = matches!(&refusal, Refusal::Unavailable(why) if why == HINTS_MOVED);
             match Box::pin(self.replaced(&rules, &preflist, deadline, gather.has_lost())).await {
@@ -419,9 +431,28 @@ impl<V: Vnode> KeyRequest<'_, V> {
     fn begin(&self) -> Result<(Rules, Moment), ImpossibleQuorum> {
         let node = &self.service.0.node;
         Ok((
-            self.options.resolve(&self.service.0.quorum.load())?,
+            self.options.resolve(&self.service.quorum_defaults())?,
             node.clock.moment().saturating_add(self.within),
         ))
+    }
+
+    /// The write must hold the number of copies until it has ended.
+    fn begin_write(&self) -> Result<(Rules, Moment, Arc<Copies>), ImpossibleQuorum> {
+        let copies = self.service.0.node.record().copies();
+        let (rules, deadline) = self.begin()?;
+        Ok((if copies.step == Step::Done { rules } else { copies.widen(rules) }, deadline, copies))
+    }
+
+    /// The refusal of any request, if the key's data is lost on all its replicas.
+    fn lost(&self) -> Option<Refusal> {
+        let node = &self.service.0.node;
+        losses::refusal(node, V::SERVICE, &|range| range == node.ring.load().size().partition_of(&self.hash))
+    }
+
+    async fn has_only_asked_lost_replicas(&self, gather: &ReadGather<V>, deadline: Moment) -> bool {
+        let node = &self.service.0.node;
+        let within = deadline.saturating_sub(node.clock.moment());
+        !V::IN_MEMORY && losses::have_all_lost(node, V::SERVICE, gather.primaries_in_doubt(), within).await
     }
 
     fn preflist(&self, rules: &Rules) -> Preflist {
@@ -434,7 +465,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
     }
 
     fn write_quorum(&self, rules: Rules, preflist: &Preflist) -> Result<WriteQuorum, Refusal> {
-        if let Some(refusal) = self.service.not_serving() {
+        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost()) {
             return Err(refusal);
         }
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&self.key.len()) {

@@ -2,6 +2,8 @@
 //! replicas may lack data ([`completeness`]) or deletions ([`uptime`]).
 
 pub mod completeness;
+pub(crate) mod copies;
+pub(crate) mod losses;
 pub mod membership;
 pub mod metadata;
 pub(crate) mod scale;

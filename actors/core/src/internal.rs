@@ -5,6 +5,14 @@
 pub use crate::draw::Draw;
 pub use crate::replication::job_owner::JobOwner;
 
+pub mod copies {
+    pub use crate::cluster::copies::*;
+}
+
+pub mod losses {
+    pub use crate::cluster::losses::*;
+}
+
 pub mod features {
     pub use crate::cluster::metadata::features::later::*;
 }

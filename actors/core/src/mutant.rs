@@ -169,6 +169,12 @@ pub enum Mutant {
     TrustCutJournal,
     /// Nothing records how far the journal was synced, so all damage passes for a power loss.
     ForgetSyncedCommits,
+    /// Data that all replicas have lost counts as whole: a partition after its rebuild, a group of entities as a new one.
+    ServeLostAsEmpty,
+    /// New replicas are read although they have not fetched the items from before the number of copies was raised.
+    RaiseWithoutFilling,
+    /// A member that has lost its data directory goes on serving the empty cluster that it has created.
+    IgnoreOldMembers,
 }
 
 impl Mutant {
@@ -291,6 +297,7 @@ pub fn planted(mutant: Mutant) -> bool {
     #[cfg(any(test, feature = "disk-mutants"))]
     if cfg!(any(test, feature = "mutants"))
         || matches!(mutant, Mutant::ReplayAcrossGap | Mutant::TrustCutJournal | Mutant::ForgetSyncedCommits)
+        || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
     {
         return PLANTED.get() == Some(mutant);
     }

@@ -49,5 +49,7 @@ pub mod entities {
     pub use ringwork_entity_macro::include_folder;
     pub use ringwork_node::modules::Visitor;
     #[doc(no_inline)]
-    pub use ringwork_node::prelude::{CallId, Effect, LoggedIn, Modules, Problem, web};
+    pub use ringwork_node::prelude::{
+        CallId, Effect, HttpClient, LoggedIn, Modules, Problem, http_client, web,
+    };
 }

@@ -77,6 +77,8 @@ pub(crate) struct Replica {
     trim: u64,
     /// As a leader, it keeps the later entries for an archive, within the limit of the log.
     pub(crate) kept_after: u64,
+    /// Its leader's last append has named a committed entry that it lacks.
+    pub(crate) is_behind: bool,
     /// Members that are known to exist no more.
     gone: BTreeSet<ReplicaId>,
     election: Election,
@@ -98,6 +100,7 @@ impl Replica {
             applied_durably: record.applied,
             trim: 0,
             kept_after: u64::MAX,
+            is_behind: false,
             gone: BTreeSet::new(),
             election: Election::new(seed),
             leading: None,
@@ -224,17 +227,19 @@ impl Replica {
             let first_index = self.last().index;
             self.leading.get_or_insert_with(|| Leading::new(first_index, input.now));
             self.election.succeed();
+            self.is_behind = false;
         }
         debug_assert_eq!(self.leading.is_some(), self.raft.role().is_leader(), "no leader removes itself");
         std::mem::take(self.raft.actions_mut())
     }
 
     fn follow(&mut self, from: ReplicaId, node: NodeId, append: Append, input: ReplicaInput) {
-        let Append { term, mut sequence, trim, must_copy, .. } = append;
+        let Append { term, mut sequence, trim, must_copy, commit, .. } = append;
         if term >= self.term() {
             self.append(from, append, input);
             self.election.follow(from, node);
             self.trim = trim;
+            self.is_behind = self.last().index < commit;
             self.output.wants_copy |= self.record.needs_copy || must_copy && self.applied < trim;
         } else {
             // The sender may lead the present term, too. This append must not confirm that.

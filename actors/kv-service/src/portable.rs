@@ -63,6 +63,7 @@ declare!(
             Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
         })
         .compared_by(ringwork_kv::internal::meaning)
+        .checked_by(ringwork_kv::internal::objection)
         .replaced_by(|metadata, name, old, new| ringwork_kv::internal::replacement(metadata, name, old, new)
             .map(Replacement::new))
         .with_renderings(ringwork_kv::internal::rules_for_siblings)

@@ -1,6 +1,7 @@
 //! The settings of kv. The comments appear in `config/reference.toml`.
 
 use ringwork_server::modules::Port;
+use ringwork_server::settings::shared::SharedSettings;
 use ringwork_server::settings::{Kind, Rule, Settings, SettingsOfModule, Size, Span};
 use ringwork_server::{declare, section};
 use serde::{Deserialize, Serialize};
@@ -100,3 +101,8 @@ impl ProtobufSettings {
         given.or(is_usual.then_some(usual)).filter(|_| own.pb_enabled)
     }
 }
+
+ringwork_server::declare!(SharedSettings {
+    changing_data: &["kv.tombstone_keep"],
+    changing_answers: &["kv.delete_mode", "kv.object_bytes_max", "kv.siblings_max"]
+});

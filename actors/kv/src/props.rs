@@ -181,6 +181,11 @@ impl BucketProps {
         of_bucket.apply(&mut props);
         // A cluster that was created again may have fewer replicas than at the time when the property was set.
         props.n_val = props.n_val.clamp(1, quorum.n_val.max(1));
+        // A search may ask any replica, also one that the cluster has gained since the property was set.
+        if props.search || props.search_index.is_some() {
+            props.n_val = quorum.n_val.max(1);
+        }
+
         // Defaults must be possible in a bucket with fewer replicas than the service.
         let n = props.n_val;
         let counts = [("r", &mut props.r), ("w", &mut props.w), ("dw", &mut props.dw), ("rw", &mut props.rw)];

@@ -301,7 +301,7 @@ impl Material {
 
 /// The cryptography provider. The other one needs a C compiler; this one has no post-quantum key exchange.
 #[allow(deprecated)]
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

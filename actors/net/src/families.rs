@@ -63,6 +63,13 @@ pub const TRACED_VNODE: u16 = 21;
 #[doc(hidden)]
 pub const GROUPS: u16 = 22;
 
+/// A node that wants to join asks for the cluster's record: `compatibility`. Allowed for guests. Releases that do not
+/// know it drop it.
+pub const RECORD: u16 = 23;
+/// A member tells a stranger which node it has expected at that address: `displaced`. Allowed for guests. Releases that
+/// do not know it drop it.
+pub const EXPECTED: u16 = 24;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

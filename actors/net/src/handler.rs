@@ -115,6 +115,12 @@ pub trait NetworkHandler: Send + Sync + 'static {
         let _ = by;
     }
 
+    /// Another node answers at a member's address. Called on the control thread, at every attempt to connect.
+    #[doc(hidden)]
+    fn found_stranger(&self, expected: NodeId) {
+        let _ = expected;
+    }
+
     /// No process listens at a member's address. Called on the control thread, at every attempt to connect.
     fn nobody_listens(&self, node: NodeId) {
         let _ = node;

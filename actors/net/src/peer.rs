@@ -344,6 +344,9 @@ impl Peer {
                 if refused == Some(RefusalReason::NotMember) {
                     self.inner.context.handler.told_unknown(self.spec.node);
                 }
+                if refused == Some(RefusalReason::OtherNode) && channel == Channel::Control {
+                    self.inner.context.handler.found_stranger(self.spec.node);
+                }
                 if error.nobody_listens() {
                     self.inner.context.handler.nobody_listens(self.spec.node);
                 }

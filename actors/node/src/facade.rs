@@ -14,6 +14,8 @@ pub mod prelude {
         CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Latest, Lease, Max, Min, OfItems,
         Once, Outgoing, Ranking, Runs, SavedItems,
     };
+    #[doc(inline)]
+    pub use ringwork_server::command::outgoing::{HttpClient, http_client};
     #[doc(no_inline)]
     pub use {
         crate::declare,

@@ -172,6 +172,15 @@ impl NumberFile {
     }
 }
 
+/// Whether a path begins like `s3://`. The file system would take that for a directory named `s3:`.
+pub fn is_url(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    text.trim_start().split_once(":/").is_some_and(|(scheme, _)| {
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.chars().all(|next| next.is_ascii_alphanumeric() || "+-.:".contains(next))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

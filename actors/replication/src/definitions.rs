@@ -247,6 +247,12 @@ impl Replication {
                 None => Some(value.to_vec()),
                 Some(old) => self.replacement(head, &format!("{namespace}/{key}"), old, &value).await?,
             };
+            let definition = new.as_ref().filter(|_| head.operation != Operation::DefineUsers);
+            if let Some(why) =
+                definition.and_then(|new| self.host.objection(&head.module, new, self.node.copies()))
+            {
+                return Err(format!("{namespace}/{key} cannot be used there: {why}"));
+            }
             writes.push((namespace, key, old, new));
         }
 

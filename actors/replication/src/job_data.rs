@@ -194,7 +194,7 @@ impl<'a> JobData<'a> {
         };
 
         let view = sender.node().ring.load_full();
-        let replicas = sender.node().quorum.n_val;
+        let replicas = sender.node().copies();
         let up = replicas_up(&view, module, group.name.group, replicas);
         let results = join_all(up.filter(|(its, _)| *its != group.assignment.partition).map(ask)).await;
 

@@ -93,6 +93,12 @@ pub trait LinkHost: Send + Sync {
         Some(value.to_vec())
     }
 
+    /// Why a cluster with so many copies could not serve the items of a definition.
+    #[doc(hidden)]
+    fn objection(&self, _module: &str, _value: &[u8], _copies: usize) -> Option<String> {
+        None
+    }
+
     /// How a definition takes the place of one that differs, or why it cannot.
     fn replacement(
         &self,

@@ -81,8 +81,9 @@ impl Replication {
             groups.entry(group).or_default().positions.push(position);
         }
 
-        let majority = self.node.quorum.n_val / 2 + 1;
-        let requests = self.requests(head, &rows, &mut groups);
+        let copies = self.node.record().copies();
+        let majority = copies.majority();
+        let requests = self.requests(head, &rows, copies.written, &mut groups);
         *receipts = self.gather(requests, &mut groups, majority, head.has_checks()).await;
 
         let failed = Vec::from_iter(groups.extract_if(.., |_, group| group.results.len() < majority));
@@ -129,7 +130,13 @@ impl Replication {
         found.await.map_err(|full| full.to_string())?
     }
 
-    fn requests(&self, head: &Head, all: &[Row], groups: &mut Groups) -> BTreeMap<NodeId, ReplicaRequest> {
+    fn requests(
+        &self,
+        head: &Head,
+        all: &[Row],
+        copies: usize,
+        groups: &mut Groups,
+    ) -> BTreeMap<NodeId, ReplicaRequest> {
         let view = self.node.ring.load();
         let mut requests = BTreeMap::new();
         for (&first, group) in groups {
@@ -138,7 +145,7 @@ impl Replication {
             let encoded = Blob::from(encoded);
 
             let hash = KeyHash::in_partition(view.size(), view.size().clockwise(first, 0));
-            for entry in view.preflist(&head.module, &hash, self.node.quorum.n_val) {
+            for entry in view.preflist(&head.module, &hash, copies) {
                 let PreflistEntry { partition, node, role, possession } = entry;
                 if role != Role::Primary && head.operation == Operation::Compare {
                     continue;

@@ -64,7 +64,7 @@ pub(super) fn replicas_up(
 /// The groups of which this node has the first replica that is not down.
 pub(super) fn assignments(node: &NodeCore, module: &str) -> BTreeMap<Partition, Assignment> {
     let view = node.ring.load();
-    let replicas = node.quorum.n_val;
+    let replicas = node.copies();
     let assign = |group| {
         let mut up = replicas_up(&view, module, group, replicas);
         let (partition, ownership) = up.next().filter(|(_, ownership)| ownership.holder == node.id)?;

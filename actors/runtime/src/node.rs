@@ -5,6 +5,8 @@ mod certificate_care;
 mod copied;
 mod damage;
 mod directory;
+mod displaced;
+mod dormant;
 mod effects;
 mod groups;
 mod healing;
@@ -13,6 +15,7 @@ mod keyspaces;
 mod old_data;
 mod options;
 mod rebuild;
+mod salvage;
 mod starting;
 mod watchdog;
 mod wiring;
@@ -88,6 +91,8 @@ pub struct NodeBuilder {
     pub(crate) takes_any_ring_size: bool,
     pub(crate) transfer_priority: TransferPriority,
     accepts_loss: bool,
+    salvaged_directory: Option<PathBuf>,
+    dropped_modules: Vec<String>,
     scrub_interval: Duration,
     scrub_bytes_per_second: u64,
 }
@@ -189,6 +194,8 @@ impl Node {
             takes_any_ring_size: false,
             transfer_priority,
             accepts_loss: false,
+            salvaged_directory: None,
+            dropped_modules: Vec::new(),
             scrub_interval: SCRUB_INTERVAL,
             scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND,
         }

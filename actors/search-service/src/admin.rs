@@ -70,7 +70,7 @@ fn name_of(request: &HttpRequest) -> Result<String, Problem> {
 }
 
 fn shown(search: &SearchNode, name: &str, entry: &IndexEntry) -> Value {
-    json!({ "name": name, "n_val": search.core().quorum.n_val, "schema": entry.schema })
+    json!({ "name": name, "n_val": search.core().copies(), "schema": entry.schema })
 }
 
 async fn list(search: web::Data<SearchNode>) -> HttpResponse {
@@ -145,7 +145,7 @@ impl SearchNode {
         timeout_ms: Option<u64>,
     ) -> SearchFuture<'a, bool> {
         Box::pin(async move {
-            let replicas = self.core().quorum.n_val;
+            let replicas = self.core().copies();
             if let Some(other) = n_val.filter(|n_val| *n_val != replicas) {
                 let why = format!(
                     "n_val={other}: documents of this cluster have {replicas} replicas; leave n_val out"

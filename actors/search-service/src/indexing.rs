@@ -26,7 +26,7 @@ use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, oneshot};
 
@@ -107,11 +107,18 @@ pub(crate) struct Indexes {
     open: RwLock<BTreeMap<Version, OpenIndex>>,
     /// The node's completeness epoch in which the ready partitions were determined.
     epoch: AtomicU64,
+    /// Whether they had all documents of this node at the end of the last round.
+    are_built: AtomicBool,
 }
 
 impl Indexes {
     pub(crate) fn new(directory: Option<PathBuf>) -> Self {
-        Self { directory, open: RwLock::default(), epoch: AtomicU64::new(0) }
+        Self {
+            directory,
+            open: RwLock::default(),
+            epoch: AtomicU64::new(0),
+            are_built: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn all(&self) -> RwLockReadGuard<'_, BTreeMap<Version, OpenIndex>> {

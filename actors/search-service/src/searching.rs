@@ -5,6 +5,7 @@ use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use ringwork_cluster::context::losses;
 use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
@@ -71,7 +72,7 @@ impl Searcher {
     }
 
     fn listed(&self, name: &str) -> Result<Arc<Listed>, DirectoryError> {
-        self.catalog.get(self.core.metadata.current(), self.core.quorum.n_val, name)
+        self.catalog.get(self.core.metadata.current(), self.core.copies(), name)
     }
 
     /// Finds documents on all nodes. `source`, `incarnation` and `partitions` of the search are filled in.
@@ -214,13 +215,18 @@ impl Searcher {
         for (source, search) in each.iter().enumerate() {
             let holders = core.ring.load().listing_holders(&search.source);
             let of = |(other, partition): &Part| (*other == source).then_some(*partition);
-            let wanted: Vec<Partition> = wanted.iter().filter_map(of).collect();
+            let mut wanted: Vec<Partition> = wanted.iter().filter_map(of).collect();
+            let is_lost = |partition: &mut Partition| {
+                losses::refusal(core, &search.source, &|range| range == *partition).is_some()
+            };
+            uncovered.extend(wanted.extract_if(.., is_lost).map(|partition| (source, partition)));
+
             let of = |(other, node, partition): &(usize, NodeId, Partition)| {
                 (*other == source).then_some((*node, *partition))
             };
             let passed_over = passed_over.iter().filter_map(of).collect();
             let Plan { parts, uncovered: left } =
-                plan(&holders, core.quorum.n_val, core.id, &wanted, &passed_over);
+                plan(&holders, core.copies(), core.id, &wanted, &passed_over);
             asked.extend(parts.into_iter().map(|(node, partitions)| NodeSearch { source, node, partitions }));
             uncovered.extend(left.into_iter().map(|partition| (source, partition)));
         }

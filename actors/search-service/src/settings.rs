@@ -1,5 +1,6 @@
 //! The settings of search. The comments appear in `config/reference.toml`.
 
+use ringwork_server::settings::shared::SharedSettings;
 use ringwork_server::settings::{Kind, SettingsOfModule};
 use ringwork_server::{declare, section};
 
@@ -24,3 +25,5 @@ section! {
         duplicate_ids: bool = false, Kind::Flag;
     }
 }
+
+ringwork_server::declare!(SharedSettings { changing_data: &[], changing_answers: &["search.duplicate_ids"] });

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod client;
 pub mod lifeline;
+pub mod outgoing;
 pub mod progress;
 pub mod source;
 pub mod table;

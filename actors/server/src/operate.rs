@@ -13,6 +13,7 @@ mod outbox;
 pub mod overview;
 pub mod quarantine;
 pub mod replication;
+pub mod safety;
 
 use actix_web::web;
 use ringwork_http::front::only_get;
@@ -23,6 +24,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get("/ping", web::get().to(health::ping)).route(web::head().to(health::ping)))
         .service(only_get("/health/live", web::get().to(health::live)))
         .service(only_get("/health/ready", web::get().to(health::ready)))
+        .service(only_get("/health/safe", web::get().to(health::safe)))
         .service(only_get("/metrics", web::get().to(metrics::answer)))
         .service(only_get("/admin/status", web::get().to(health::status)))
         .service(only_get("/admin/overview", web::get().to(overview::answer)))
@@ -30,6 +32,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get("/openapi.json", web::get().to(ringwork_http::front::openapi::answer)))
         .configure(backup::routes::routes)
         .configure(compact::routes)
+        .configure(safety::routes)
         .configure(dashboard::routes)
         .configure(outbox::routes)
         .configure(quarantine::routes)

@@ -115,15 +115,24 @@ pub async fn serve(settings: &Settings, modules: Modules) -> Result<Served, Serv
 }
 
 /// What an operator has allowed a start to do about lost data.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Recovery {
-    /// The start does not rebuild a lost store, and accepts no loss.
-    #[default]
-    None,
+#[derive(Default)]
+pub struct Recovery {
     /// Replace a lost store with an empty one, and fetch the data from other replicas.
-    Rebuild,
+    pub rebuilds: bool,
     /// Go on without the data that a damaged store has lost, although there is no other copy.
-    AcceptLoss,
+    pub accepts_loss: bool,
+    /// Fill a new node from the damaged files that this data directory has kept.
+    pub salvaged_directory: Option<PathBuf>,
+    /// Delete the data of these modules, which do not run.
+    pub dropped_modules: Vec<String>,
+}
+
+impl Recovery {
+    fn allow(self, builder: NodeBuilder) -> NodeBuilder {
+        let builder = self.salvaged_directory.into_iter().fold(builder, NodeBuilder::salvage);
+        let builder = builder.drop_modules(self.dropped_modules);
+        if self.accepts_loss { builder.accept_loss() } else { builder }
+    }
 }
 
 /// What a start needs beside the settings.
@@ -154,7 +163,7 @@ pub async fn serve_program(
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    let recovery = if rebuild { Recovery::Rebuild } else { Recovery::None };
+    let recovery = Recovery { rebuilds: rebuild, ..Recovery::default() };
     serve_over(settings, keep_of(settings), Start { recovery, run_time, owns_process: false }, modules).await
 }
 
@@ -165,6 +174,13 @@ pub async fn serve_as_process(
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
+    let directory = &settings.node.data_dir;
+    if settings.store.engine == Engine::Memory && directory.join("identity").exists() {
+        return Err(StartError::Mismatch(format!(
+        "store.engine is \"memory\", but {} has the data of a node, which would seem empty. Set it to \"disk\", or \
+             name another node.data_dir", directory.display())).into());
+    }
+
     serve_over(settings, keep_of(settings), Start { recovery, run_time, owns_process: true }, modules).await
 }
 
@@ -210,9 +226,8 @@ async fn start_serving(
     let certificates = certificates(settings)?;
     let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
     options.transport = Transport::secured(certificates.clone());
-    options.rebuild = recovery == Recovery::Rebuild;
-    let builder = member_builder(settings, options);
-    let builder = if recovery == Recovery::AcceptLoss { builder.accept_loss() } else { builder };
+    options.rebuild = recovery.rebuilds;
+    let builder = recovery.allow(member_builder(settings, options));
 
     // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
     // module can take a path of the operators.
@@ -246,6 +261,7 @@ async fn start_serving(
     let mut states = hosted.states(&node);
     let memory = MemoryShares::of(settings);
     states.memory_bytes_max = memory.total_bytes;
+    states.add(crate::settings::shared::values(settings));
     if let Some(space) = node.core().store.space() {
         space.limit(free_bytes_min(settings, space.usage().disk_bytes), memory.unflushed_bytes);
     }
@@ -298,6 +314,7 @@ async fn start_serving(
 
     wait_for_workers(&node).await?;
     wait_for_members(&node).await;
+    wait_for_former_members(&node, cluster_options(settings).listen).await?;
     if access::is_locked(&state) {
         tracing::warn!(
             target: LOG_TARGET,
@@ -324,6 +341,23 @@ fn member_builder(settings: &Settings, options: NodeOptions) -> NodeBuilder {
     let builder = builder.scrub_every(scrub.scrub_interval.duration(), scrub.scrub_bytes_per_second.bytes());
 
     if settings.cluster.ring_size == 0 { builder.take_any_ring_size() } else { builder }
+}
+
+/// A new node that other machines can reach may be a member that has lost its data directory. If so, the other members
+/// dial it within this time, and it ends before it has answered a request with nothing.
+#[doc(hidden)]
+pub async fn wait_for_former_members(node: &Node, cluster_address: SocketAddr) -> Result<(), ServeError> {
+    const DIALLED_WITHIN: Duration = Duration::from_millis(2500);
+
+    let core = node.core();
+    let has_joined = core.ring.load().state().claimant() != Some(core.id);
+    if core.boot.0 > 1 || has_joined || cluster_address.ip().is_loopback() {
+        return Ok(());
+    }
+    match tokio::time::timeout(DIALLED_WITHIN, core.ending()).await {
+        Ok(Ending::Failed(why)) => Err(StartError::Mismatch(why).into()),
+        _ => Ok(()),
+    }
 }
 
 /// Waits until the node has adopted all HTTP threads. Its vnodes run on them.

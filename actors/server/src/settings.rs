@@ -20,6 +20,7 @@ mod reference;
 pub mod resources;
 mod schema;
 pub(crate) mod scrub;
+pub mod shared;
 mod sources;
 pub(crate) mod streams;
 mod table;

@@ -45,7 +45,7 @@ impl World {
         let service = &self.around.service;
         let view = core.ring.load();
         let hash = KeyHash::of(service.name(), &service.routing_key(key));
-        let list = view.preflist(service.name(), &hash, core.quorum.n_val);
+        let list = view.preflist(service.name(), &hash, core.copies());
         let place = |entry: &PreflistEntry| {
             let role = if entry.role == Role::Primary { "" } else { " as stand-in" };
             format!("{}{role} for {}", core.name_of(entry.node), entry.partition.0)
@@ -59,7 +59,7 @@ impl World {
         let view = core.ring.load();
         let service = &self.around.service;
         let hash = KeyHash::of(service.name(), &service.routing_key(key));
-        let list = view.preflist(service.name(), &hash, core.quorum.n_val);
+        let list = view.preflist(service.name(), &hash, core.copies());
         list.iter().map(|entry| (entry.partition.0, core.name_of(entry.node).to_string())).collect()
     }
 
@@ -180,7 +180,7 @@ impl World {
         let view = core.ring.load();
         let service = &self.around.service;
         let hash = KeyHash::of(service.name(), &service.routing_key(key));
-        let places = view.primary_preflist(&hash, core.quorum.n_val);
+        let places = view.primary_preflist(&hash, core.copies());
         let number = |node: NodeId| {
             let of = |machine: &&Machine| machine.core().is_some_and(|core| core.id == node);
             self.machines.iter().find(of).map(|machine| machine.number)

@@ -1,19 +1,23 @@
-//! Hundreds of simulated machines in three zones, with the default settings. A script decides what happens to them.
+//! Up to hundreds of simulated machines in three zones, with the default settings. A script decides what happens to them.
 //! `World` does not suit that: its invariants compare all nodes with each other several times a second.
 
 use crate::clock::MachineClock;
-use crate::disk::Disk;
+use crate::disk::{Disk, JournalDamage};
 use crate::host::{Host, Pace};
 use crate::network::{SimulatedNetwork, wide_address_of};
 use crate::trace::Trace;
 use ringwork_core::ring::RingSize;
+use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_net::Transport;
 use ringwork_platform::randomness::Randomness;
 use ringwork_platform::spawner::Placement;
 use ringwork_platform::time::{Clock, TimeSource};
-use ringwork_runtime::node::{ClusterOptions, DataLocation, Node, NodeBuilder, NodeOptions};
-use ringwork_server::server::{trial_options, wait_for_members};
+use ringwork_runtime::node::{
+    ClusterOptions, DataLocation, Ending, Node, NodeBuilder, NodeCore, NodeOptions,
+};
+use ringwork_server::server::{trial_options, wait_for_former_members, wait_for_members};
 use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,8 +34,30 @@ struct Machine {
     disk: Disk,
     starts: Cell<u64>,
     host: RefCell<Option<Host>>,
+    core: RefCell<Option<Arc<NodeCore>>>,
     /// Set while it serves.
     node: RefCell<Option<Node>>,
+    /// Why its node has refused to start, or has ended by itself.
+    ending: RefCell<Option<String>>,
+}
+
+impl Machine {
+    /// Runs a node until it ends by itself, and returns the reason.
+    async fn serve(
+        &self,
+        builder: NodeBuilder,
+        address: SocketAddr,
+    ) -> Result<String, Box<dyn std::error::Error>> {
+        let node = builder.start().await?;
+        let core = node.core().clone();
+        self.core.replace(Some(core.clone()));
+        wait_for_members(&node).await;
+        wait_for_former_members(&node, address).await?;
+        self.node.replace(Some(node));
+
+        let (Ending::Failed(why) | Ending::Departed(why)) = core.ending().await;
+        Ok(why)
+    }
 }
 
 /// Machines that are numbered from 0. The first one is the seed of the others.
@@ -42,6 +68,7 @@ pub struct Fleet {
     ring_size: RingSize,
     seed: u64,
     modules: fn(NodeBuilder) -> NodeBuilder,
+    quorum: Cell<QuorumDefaults>,
 }
 
 impl Fleet {
@@ -63,6 +90,7 @@ impl Fleet {
                 ring_size: ring_size.try_into().unwrap(),
                 seed,
                 modules,
+                quorum: Cell::new(trial_options(Placement::Here).quorum),
             });
 
             let result = script(fleet.clone()).await;
@@ -95,6 +123,7 @@ impl Fleet {
                 machine_boot: Some(disk.machine_boot()),
             },
             ring_size: self.ring_size,
+            quorum: self.quorum.get(),
             cluster: Some(ClusterOptions {
                 listen: wide_address_of(number),
                 advertise: None,
@@ -112,12 +141,37 @@ impl Fleet {
     pub fn start(self: &Rc<Self>, number: u16) {
         self.network.wide_power_on(number);
         let (fleet, builder) = (self.clone(), (self.modules)(Node::builder(self.options(number))));
+        self.machine(number).ending.take();
         let before = self.machine(number).host.replace(Some(Host::start(async move {
-            let node = builder.start().await.unwrap();
-            wait_for_members(&node).await;
-            fleet.machine(number).node.replace(Some(node));
+            let machine = fleet.machine(number);
+            let ending = machine
+                .serve(builder, wide_address_of(number))
+                .await
+                .unwrap_or_else(|error| error.to_string());
+            machine.node.take();
+            machine.ending.replace(Some(ending));
         })));
         assert!(before.is_none(), "n{number} runs already");
+    }
+
+    /// Sets `quorum.n_val` for the starts from now on.
+    pub fn set_copies(&self, copies: usize) {
+        self.quorum.set(QuorumDefaults::of(copies));
+    }
+
+    /// The disk of a machine.
+    pub fn disk(&self, number: u16) -> &Disk {
+        &self.machine(number).disk
+    }
+
+    /// Damages the record that is `back` before the last one in the journal of a node that does not run.
+    pub fn damage_journal(&self, number: u16, back: usize, how: JournalDamage) {
+        self.disk(number).damage_journal(back, how, false);
+    }
+
+    /// Why a node has refused to start, or has ended by itself. Its process remains until it is killed.
+    pub fn ending(&self, number: u16) -> Option<String> {
+        self.machine(number).ending.borrow().clone()
     }
 
     /// Looks at a node, if it serves.
@@ -145,18 +199,25 @@ impl Fleet {
     pub async fn stop(&self, number: u16) {
         let node = self.machine(number).node.take().expect("a node that serves");
         self.inside(number, node.stop(STOP_WITHIN)).await.unwrap().unwrap();
-        self.machine(number).host.take().unwrap().kill().await;
+        self.kill(number).await;
     }
 
     /// Cuts the power. No other node is told, and what was not synced is lost.
     pub async fn lose_power(&self, number: u16) {
-        let Machine { disk, host, node, .. } = self.machine(number);
-        let Some(host) = host.take() else { return };
-        self.network.wide_power_off(number);
+        if self.machine(number).host.borrow().is_some() {
+            self.network.wide_power_off(number);
+            self.kill(number).await;
+            self.disk(number).lose_power(0);
+        }
+    }
 
-        let node = node.take();
+    /// Ends a process as `kill -9` does.
+    pub async fn kill(&self, number: u16) {
+        let Machine { host, core, node, .. } = self.machine(number);
+        let Some(host) = host.take() else { return };
+
+        let _node = node.take();
         host.kill().await;
-        node.inspect(|node| node.core().abandon());
-        disk.lose_power(0);
+        core.take().inspect(|core| core.abandon());
     }
 }

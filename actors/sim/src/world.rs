@@ -692,7 +692,7 @@ impl World {
         let view = core.ring.load();
         let service = &self.around.service;
         let hash = KeyHash::of(service.name(), &service.routing_key(key));
-        let list = view.primary_preflist(&hash, core.quorum.n_val);
+        let list = view.primary_preflist(&hash, core.copies());
         list.iter().map(|place| core.name_of(place.node).to_string()).collect()
     }
 }

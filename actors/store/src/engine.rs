@@ -16,6 +16,7 @@ mod replay;
 pub mod rescue;
 mod salvage;
 mod scrub;
+mod unlisted;
 mod upkeep;
 mod verify;
 mod workers;

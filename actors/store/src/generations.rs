@@ -10,6 +10,7 @@
 mod census;
 mod found;
 mod losses;
+mod missing;
 mod places;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use ringwork_core::cluster::membership::{ClusterState, Ownership};
 use ringwork_core::handoff::receiving::{InboundAction, fate_of};
 use ringwork_core::handoff::{GenerationId, Inbound, Outbound};
 use ringwork_core::ids::{Generation, NodeId, Partition};
+use ringwork_core::internal::losses::Missing;
 use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, TreeSlot, Write};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Wire, stored};
@@ -91,6 +93,7 @@ struct Table {
     held: Places,
     census: Census,
     inbound: BTreeMap<(Partition, NodeId), Inbound>,
+    missing: BTreeMap<Partition, Missing>,
 }
 
 /// The table of the data generations of all partitions on this node, backed by the store.
@@ -165,6 +168,7 @@ impl Generations {
 
         let mut held = Places::new(birth, state.size().count());
         let mut inbound = found.inbound;
+        let mut missing = missing::read(&own)?;
         for (id, lost) in store.missing() {
             let Some((partition, generation)) = place_of_vnode(&id) else { continue };
             let held = found.held.get(&partition);
@@ -222,7 +226,7 @@ impl Generations {
                 now.seal(fresh()?);
             }
 
-            if loss == Loss::Consistency {
+            if matches!(loss, Loss::Consistency | Loss::Accepted) {
                 now.set_aside(None, true, fresh()?);
             }
             for empty in now.sealed.clone().into_iter().filter(|id| !is_filled(id)) {
@@ -231,6 +235,12 @@ impl Generations {
             }
             now.dropping.clear();
             now.lost |= lost;
+            if matches!(loss, Loss::Store | Loss::Consistency) {
+                missing.insert(partition, Missing::Everything);
+                writes.push(missing::write_of(own.slot, partition, Some(&Missing::Everything)));
+            } else if !now.lost && missing.remove(&partition).is_some() {
+                writes.push(missing::write_of(own.slot, partition, None));
+            }
             if planted(Mutant::ForgetStrays) {
                 now.sealed.clear();
             }
@@ -260,7 +270,7 @@ impl Generations {
             randomness,
             slot: own.slot,
             own,
-            table: Mutex::new(Table { census: Census::of(&held), held, inbound }),
+            table: Mutex::new(Table { census: Census::of(&held), held, inbound, missing }),
             sealed: AtomicUsize::new(sealed),
             removal: RwLock::new(()),
             locks: Mutex::default(),
@@ -383,21 +393,24 @@ impl Generations {
     /// changes.
     pub fn update<T>(&self, partition: Partition, change: impl FnOnce(&mut Held) -> T) -> Option<T> {
         let mut table = self.table();
-        let Table { held, census, .. } = &mut *table;
+        let Table { held, census, missing, .. } = &mut *table;
         let before = held.get(partition)?.into_owned();
         let mut after = before.clone();
         let result = change(&mut after);
         if after != before {
             census.change(&before, &after);
             let sealed = after.sealed.len();
-            let write = write_of(self.slot, partition, &after);
+            let mut writes = vec![write_of(self.slot, partition, &after)];
+            if !after.lost && missing.remove(&partition).is_some() {
+                writes.push(missing::write_of(self.slot, partition, None));
+            }
             held.put(partition, after);
             if sealed > before.sealed.len() {
                 self.sealed.fetch_add(sealed - before.sealed.len(), Ordering::SeqCst);
             } else {
                 self.sealed.fetch_sub(before.sealed.len() - sealed, Ordering::SeqCst);
             }
-            self.storage.submit(vec![write], false, |_| {});
+            self.storage.submit(writes, false, |_| {});
             debug_assert_eq!(table.census, Census::of(&table.held));
         }
         Some(result)

@@ -85,4 +85,8 @@ pub enum StartError {
     /// A module cannot run as it is set up. Nothing was changed.
     #[error("{0}")]
     Module(String),
+    /// The data directory does not fit this node, its settings or its flags.
+    #[doc(hidden)]
+    #[error("{0}")]
+    Mismatch(String),
 }

@@ -2,10 +2,13 @@
 //! do about each finding.
 
 use super::cluster::understood;
+use super::status::safety_of;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
+use ringwork_cluster::operator::safety::{Safety, loss_text};
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::internal::scale;
-use ringwork_core::limits::TARGET_N;
+use ringwork_server::settings::shared::SharedValue;
+
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, printable, write_line,
 };
@@ -15,15 +18,25 @@ use ringwork_server::operate::overview::{Overview, Report};
 use ringwork_server::operate::replication;
 use serde::Serialize;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::SocketAddr;
 
 const HELP: &str = "\
 A problem needs action now, and makes the exit code 1. A warning can wait. One node is asked, and it
 asks the others.";
-const CHECKS: [&str; 8] =
-    ["members", "placement", "limits", "clocks", "disks", "certificates", "security", "methods"];
+const CHECKS: [&str; 10] = [
+    "members",
+    "data",
+    "settings",
+    "placement",
+    "limits",
+    "clocks",
+    "disks",
+    "certificates",
+    "security",
+    "methods",
+];
 /// With fewer open files a node takes few connections.
 const OPEN_FILES_MIN: u64 = 8192;
 /// Beyond the first offset, writes through two nodes can seem out of order. Beyond the second, a node corrects its
@@ -120,11 +133,16 @@ impl Findings {
         if holders < replicas {
             let found =
                 format!("the {replicas} copies of each key are on {}", counted(holders, "node", "nodes"));
-            self.add("placement", false, found, "join more nodes; see 'ringwork cluster --help'");
+            // Whoever has started these nodes believes that they have copies.
+            let is_uncommitted = cluster.members.iter().any(|member| member.status == "joining");
+            let advice = match is_uncommitted {
+                true => "the joining nodes hold nothing yet: run 'ringwork cluster plan', then 'commit'",
+                false => "join more nodes; see 'ringwork cluster --help'",
+            };
+            self.add("placement", is_uncommitted, found, advice);
         } else if let Some(count @ 1..) = sharing(&ring.node_violations).filter(|_| ring.pending.is_empty()) {
             let found = format!("for {count} of {} partitions, two copies share a node", ring.ring_size);
             let advice = match holders == replicas && !ring.ring_size.is_multiple_of(holders) {
-                _ if replicas > TARGET_N => "placement keeps only four copies apart; join more nodes",
                 true => "join another node; on these nodes, no placement of this ring keeps the copies apart",
                 false => "try 'ringwork cluster rebalance', or join another node",
             };
@@ -154,6 +172,50 @@ impl Findings {
             let found =
                 format!("{} yet to move", counted(ring.pending.len(), "partition has", "partitions have"));
             self.add("placement", false, found, "'ringwork handoff status' shows the progress");
+        }
+    }
+
+    fn check_data(&mut self, safety: &Safety, lost_groups: usize) {
+        for (module, partitions) in &safety.lost {
+            let advice = "restore a backup, and run 'ringwork accept-loss'; see docs/failures.md";
+            self.add("data", true, loss_text(module, partitions), advice);
+        }
+        if lost_groups > 0 {
+            let found =
+                format!("{} lost", counted(lost_groups, "group of entities is", "groups of entities are"));
+            self.add(
+                "data",
+                true,
+                found,
+                "see your program's 'entities recover', and docs/entity-operations.md",
+            );
+        }
+        for (is_problem, found) in &safety.differences {
+            self.add(
+                "settings",
+                *is_problem,
+                found.clone(),
+                "all members need the same program and number of copies; see docs/settings.md",
+            );
+        }
+    }
+
+    fn check_settings(&mut self, overview: &Overview) {
+        let mut first_values = BTreeMap::new();
+        let mut reported = BTreeSet::new();
+        for (name, report) in &overview.reports {
+            for SharedValue { key, value, changes_data } in &report.shared_settings {
+                let (first, first_value) = *first_values.entry(key).or_insert((name, value));
+                if value != first_value && reported.insert(key) {
+                    let found = format!("{key} is {first_value} at {first}, and {value} at {name}");
+                    self.add(
+                        "settings",
+                        *changes_data,
+                        found,
+                        "give all members the same value; see docs/settings.md",
+                    );
+                }
+            }
         }
     }
 
@@ -231,8 +293,7 @@ impl Findings {
                 counted(disk.kept_for_inspection as usize, "directory", "directories"),
                 bytes(disk.kept_bytes)
             );
-            let advice =
-                "check the disk; when the cluster is settled, delete store.damaged in its data directory";
+            let advice = "check the disk; if no data was lost, delete store.damaged in its data directory";
             self.add("disks", false, found, advice);
         }
     }
@@ -324,6 +385,7 @@ fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs,
     findings.check_methods(overview);
     findings.check_jobs(failing);
     findings.check_visitor_tokens(overview);
+    findings.check_settings(overview);
     for (name, report) in &overview.reports {
         findings.check_backlogs(name, report);
         findings.check_limits(name, report);
@@ -357,6 +419,18 @@ async fn failing_jobs(client: &NodeClient, overview: &Overview) -> Result<Failin
     understood(&client.get("/admin/outbox").await?, client.url())
 }
 
+/// A node finds out only after some seconds that a group has no leader, and never that none can be elected.
+async fn lost_groups(client: &NodeClient, overview: &Overview, safety: &Safety) -> Result<usize, CliError> {
+    let all_answer = overview.reports.len() == overview.cluster.members.len() && overview.blocking.is_empty();
+    let all_have_entities = overview.reports.values().all(|report| report.ready && report.entities.is_some());
+    if safety.safe || !all_answer || !all_have_entities {
+        return Ok(0);
+    }
+
+    let status = client.get("/admin/entities").await?;
+    Ok(status["groups"].as_array().into_iter().flatten().filter(|group| group["state"] == "lost").count())
+}
+
 /// Runs `ringwork doctor`.
 pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let client = arguments.node.client()?;
@@ -368,7 +442,14 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
         *links = understood(&status, client.url())?;
     }
     let ring = understood(&client.get("/admin/ring").await?, client.url())?;
-    let findings = examine(&overview, &ring, &failing_jobs(&client, &overview).await);
+    let safety = safety_of(&client).await?.unwrap_or_default();
+    let lost_groups = lost_groups(&client, &overview, &safety).await?;
+    let failing =
+        if lost_groups > 0 { Ok(FailingJobs::default()) } else { failing_jobs(&client, &overview).await };
+
+    let mut findings = Findings(examine(&overview, &ring, &failing));
+    findings.check_data(&safety, lost_groups);
+    let Findings(findings) = findings;
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));

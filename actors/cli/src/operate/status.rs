@@ -1,12 +1,14 @@
-//! `ringwork status` prints an overview of the cluster and one node. `ringwork wait` blocks until the node is ready or
-//! the cluster is settled. Unknown fields in a node's status are printed like the known ones.
+//! `ringwork status` prints an overview of the cluster and one node. `ringwork wait` blocks until the node is ready,
+//! the cluster is settled, or a node may stop. Unknown fields in a node's status are printed like the known ones.
 
-use crate::operate::cluster::{claimant, members_table, obstacles, ring_line};
+use crate::operate::cluster::{claimant, members_table, obstacles, ring_line, understood};
 use awc::http::Method;
-use ringwork_cluster::cluster::administration::MemberStatus;
+use ringwork_cluster::cluster::administration::{Availability, MemberStatus};
+use ringwork_cluster::operator::safety::Safety;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, explanation, json_line, printable, write_line,
 };
+use ringwork_server::operate::safety;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -29,7 +31,8 @@ const FIRST: [&str; 10] = [
     "vnodes_running",
 ];
 /// Fields that the cluster summary covers, and that the generic list omits.
-const CLUSTER_FIELDS: [&str; 6] = ["members", "claimant", "ring_ready", "waiting_for", "handoff", "links"];
+const CLUSTER_FIELDS: [&str; 7] =
+    ["unsettled_by", "members", "claimant", "ring_ready", "waiting_for", "handoff", "links"];
 /// Maximum number of fields printed, whatever the node sends.
 const LINES_MAX: usize = 200;
 /// Maximum depth to which nested objects are flattened.
@@ -80,11 +83,36 @@ pub enum WaitFor {
     Settled,
 }
 
-impl WaitFor {
+/// The same with all conditions. [`WaitArguments`] and [`WaitFor`] are released, and cannot gain any.
+#[derive(clap::Args)]
+#[command(after_help = WAIT_HELP)]
+pub(crate) struct WaitCommand {
+    /// What to wait for.
+    #[arg(value_enum)]
+    until: Goal,
+    /// How long to wait.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Goal {
+    /// The node serves requests.
+    Ready,
+    /// The node serves requests, and sees no pending transfer in the cluster. Members may be down.
+    Settled,
+    /// All members are up and have caught up, so any one of them may stop.
+    Safe,
+}
+
+impl Goal {
     fn name(self) -> &'static str {
         match self {
             Self::Ready => "ready",
             Self::Settled => "settled",
+            Self::Safe => "safe",
         }
     }
 }
@@ -110,6 +138,15 @@ struct ClusterPart {
     handoff: Option<HandoffPart>,
     #[serde(default)]
     links: Vec<String>,
+    unsettled_by: Option<String>,
+}
+
+impl ClusterPart {
+    fn why_unsettled(&self) -> String {
+        self.unsettled_by
+            .clone()
+            .unwrap_or_else(|| obstacles(&self.members, self.ring_ready, &self.waiting_for))
+    }
 }
 
 /// Prints a node's view of the cluster and its own status.
@@ -145,8 +182,7 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
     let ring = ring_line(cluster.ring_ready, &cluster.waiting_for);
     write_line(output, &format!("ring       {}", explanation(&ring)))?;
     if !cluster.settled {
-        let obstacles = obstacles(&cluster.members, cluster.ring_ready, &cluster.waiting_for);
-        write_line(output, &format!("unsettled  {}", explanation(&obstacles)))?;
+        write_line(output, &format!("unsettled  {}", explanation(&cluster.why_unsettled())))?;
     }
     if let Some(HandoffPart { running_in, running_out, waiting, paused }) = cluster.handoff {
         let rest = if paused { "; paused, resume with 'ringwork handoff resume'" } else { "" };
@@ -162,15 +198,36 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
 
 /// Blocks until the condition holds or the timeout expires.
 pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let until = match arguments.until {
+        WaitFor::Ready => Goal::Ready,
+        WaitFor::Settled => Goal::Settled,
+    };
+    wait_for(WaitCommand { until, timeout: arguments.timeout, node: arguments.node }, output).await
+}
+
+/// Runs `ringwork wait`.
+pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> Result<(), CliError> {
     let client = arguments.node.client()?.with_answer_timeout(POLL_ANSWER_TIMEOUT);
     let what = arguments.until;
     let mut obstacle = String::from("it has not answered yet");
     let polling = poll(&client, what, &mut obstacle);
     match tokio::time::timeout(arguments.timeout, polling).await {
-        Ok(()) if arguments.node.json => {
-            write_line(output, &json_line(&json!({ "node": client.url(), what.name(): true })))
+        Ok(down) if arguments.node.json => {
+            let mut answer = json!({ "node": client.url(), what.name(): true });
+            if !down.is_empty() {
+                answer["down"] = json!(down);
+            }
+            write_line(output, &json_line(&answer))
         }
-        Ok(()) => write_line(output, &format!("{} is {}", client.url(), what.name())),
+        Ok(down) if down.is_empty() => write_line(output, &format!("{} is {}", client.url(), what.name())),
+        Ok(down) => {
+            let down = explanation(&down.join(", "));
+            write_line(output, &format!("{} is {}", client.url(), what.name()))?;
+            write_line(
+                output,
+                &format!("warning: no answer from {down}. Before you stop a node, use 'ringwork wait safe'"),
+            )
+        }
         Err(_) => {
             let (url, name) = (client.url(), what.name());
             let waited = humantime::format_duration(arguments.timeout);
@@ -179,52 +236,79 @@ pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<()
     }
 }
 
-async fn poll(client: &NodeClient, what: WaitFor, obstacle: &mut String) {
+async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Vec<String> {
     let mut pause = POLL_MIN;
     loop {
-        match obstacle_to(client, what).await {
-            None => return,
-            Some(found) => *obstacle = found,
+        let checked = match what {
+            Goal::Ready => check_ready(client).await.map(|()| Vec::new()),
+            Goal::Settled => check_settled(client).await,
+            Goal::Safe => check_safe(client).await.map(|()| Vec::new()),
+        };
+        match checked {
+            Ok(down) => return down,
+            Err(found) => *obstacle = found,
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(POLL_MAX);
     }
 }
 
-/// Returns why the condition does not hold yet, or `None` if it holds.
-async fn obstacle_to(client: &NodeClient, what: WaitFor) -> Option<String> {
-    match what {
-        WaitFor::Ready => match client.request(Method::GET, "/health/ready", &[], None).await {
-            Ok(answer) if answer.is_success() => None,
-            Ok(answer) => {
-                Some(match serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("why") {
-                    Some(Value::String(why)) => format!("it says that it is {}", explanation(why)),
-                    _ => client.refusal(&answer).to_string(),
-                })
-            }
-            Err(error) => Some(error.to_string()),
-        },
-
-        WaitFor::Settled => match client.get("/admin/status").await {
-            Ok(status) => match status.get("settled") {
-                // A node that has just started can know the cluster before it takes requests.
-                Some(Value::Bool(true)) if status["ready"] == false => {
-                    Some("it does not serve requests yet".to_owned())
-                }
-                Some(Value::Bool(true)) => None,
-                Some(_) => Some(match ClusterPart::deserialize(&status) {
-                    Ok(cluster) => {
-                        explanation(&obstacles(&cluster.members, cluster.ring_ready, &cluster.waiting_for))
-                    }
-                    Err(_) => "transfers are pending; `ringwork status` shows the node".to_owned(),
-                }),
-                None => {
-                    Some("its status does not say whether it is settled; is this a ringwork node?".to_owned())
-                }
-            },
-            Err(error) => Some(error.to_string()),
-        },
+async fn check_ready(client: &NodeClient) -> Result<(), String> {
+    let answer =
+        client.request(Method::GET, "/health/ready", &[], None).await.map_err(|error| error.to_string())?;
+    if answer.is_success() {
+        return Ok(());
     }
+    Err(match serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("why") {
+        Some(Value::String(why)) => format!("it says that it is {}", explanation(why)),
+        _ => client.refusal(&answer).to_string(),
+    })
+}
+
+/// Returns the members that do not answer.
+async fn check_settled(client: &NodeClient) -> Result<Vec<String>, String> {
+    let status = client.get("/admin/status").await.map_err(|error| error.to_string())?;
+    let cluster = ClusterPart::deserialize(&status);
+
+    match (status.get("settled"), cluster) {
+        // A node that has just started can know the cluster before it takes requests.
+        (Some(Value::Bool(true)), _) if status["ready"] == false => {
+            Err("it does not serve requests yet".to_owned())
+        }
+        (Some(Value::Bool(true)), cluster) => {
+            let members = cluster.into_iter().flat_map(|cluster| cluster.members);
+            Ok(members
+                .filter(|member| member.available != Availability::Up)
+                .map(|member| member.name)
+                .collect())
+        }
+        (Some(_), Ok(cluster)) => Err(explanation(&cluster.why_unsettled())),
+        (Some(_), Err(_)) => Err("transfers are pending; `ringwork status` shows the node".to_owned()),
+        (None, _) => {
+            Err("its status does not say whether it is settled; is this a ringwork node?".to_owned())
+        }
+    }
+}
+
+async fn check_safe(client: &NodeClient) -> Result<(), String> {
+    check_ready(client).await?;
+    match safety_of(client).await.map_err(|error| error.to_string())? {
+        Some(safety) if safety.safe => Ok(()),
+        Some(safety) => Err(explanation(&safety.obstacles.join("; "))),
+        None => Err("its release does not have this check; ask a node that is upgraded".to_owned()),
+    }
+}
+
+/// `None` for a node of an earlier release.
+pub(crate) async fn safety_of(client: &NodeClient) -> Result<Option<Safety>, CliError> {
+    let answer = client.request(Method::GET, safety::PATH, &[], None).await?;
+    if answer.status == 404 {
+        return Ok(None);
+    }
+    if !answer.is_success() {
+        return Err(client.refusal(&answer));
+    }
+    understood(&serde_json::from_slice(&answer.body).unwrap_or_default(), client.url()).map(Some)
 }
 
 /// Name and value of every line of the screen.

@@ -159,7 +159,7 @@ impl<A: ActorModule> VnodeHandle<A> {
     pub fn is_first_for(&self, key: &str) -> bool {
         let node = &self.0.place.service.node;
         let partition = self.0.place.partition;
-        let preflist = self.calls().preflist(key.as_bytes(), node.quorum.n_val);
+        let preflist = self.calls().preflist(key.as_bytes(), node.copies());
         preflist.first().is_some_and(|first| (first.node, first.partition) == (node.id, partition))
     }
 }

@@ -3,6 +3,7 @@
 //! that the node that was asked sees the result. This module decides nothing about plans (core does).
 
 use crate::cluster::administration::{AdministrationRefusal, PlanStatus};
+use crate::cluster::compatibility::{self, INCOMPATIBLE};
 use crate::cluster::plan_status::{admitted, down_source_warnings, down_target_warnings, plan_status};
 use crate::cluster::ring_manager::{Change, Changed, RingManager, RingMessage};
 use crate::context::node_core::NodeCore;
@@ -268,6 +269,8 @@ async fn run_plan_command(
     command: &Command,
 ) -> Outcome {
     let me = node.id;
+    // The setting is never below the number of copies, and above it only before a raise.
+    let copies = node.quorum.n_val;
     for _ in 0..PLAN_ATTEMPTS_MAX {
         let state = change(ring_manager, |_| Ok(())).await?;
         let planner = state.clone();
@@ -285,7 +288,7 @@ async fn run_plan_command(
 
         let plan = node
             .spawner
-            .on_pool_for(move || planner.plan())
+            .on_pool_for(move || planner.plan_for(copies))
             .await
             .map_err(|_| AdministrationRefusal::new("overloaded", "the worker pool is full; try again"))?
             .map_err(refusal)?;
@@ -295,7 +298,7 @@ async fn run_plan_command(
 
         let view = node.ring.load_full();
         let is_down = |member| view.availability(member) == Availability::Down;
-        let mut status = plan_status(&state, &plan, node.quorum.n_val);
+        let mut status = plan_status(&state, &plan, node.copies());
         status.warnings.extend(down_target_warnings(&state, &plan, &is_down));
         status.warnings.extend(down_source_warnings(&state, &plan, &is_down));
         if let Some(hooks) = node.entity_hooks() {
@@ -303,6 +306,15 @@ async fn run_plan_command(
                 Vec::from_iter(status.forced.iter().filter_map(|taken| state.find_member(&taken.from).ok()));
             status.warnings.extend(hooks.replicas.warning_of_loss(&state, &lost));
         }
+        let objections = compatibility::objections(node, &state, &plan).await;
+        if let Some(objection) = objections.first().filter(|_| *command == Command::Commit) {
+            return Err(AdministrationRefusal::new(INCOMPATIBLE, format!("{objection}. Nothing was done")));
+        }
+        status
+            .warnings
+            .extend(objections.iter().map(|objection| format!("a commit is refused: {objection}")));
+        status.warnings.extend(compatibility::warnings(node, &state, &plan));
+
         if *command == Command::ShownPlan {
             return match state.staging().shown() {
                 Some(shown) if shown == plan.digest => Ok(Some(status)),
@@ -371,9 +383,10 @@ pub(crate) async fn place_anew(
 ) -> Result<(), AdministrationRefusal> {
     let me = node.id;
     let state = change(ring_manager, |_| Ok(())).await?.with_only_a_rebalance_staged(me);
+    let copies = node.quorum.n_val;
     let plan = node
         .spawner
-        .on_pool_for(move || state.plan())
+        .on_pool_for(move || state.plan_for(copies))
         .await
         .map_err(|_| AdministrationRefusal::new("overloaded", "the worker pool is full"))?
         .map_err(refusal)?;

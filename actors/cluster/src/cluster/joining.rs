@@ -4,6 +4,7 @@
 
 use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::claimant::change;
+use crate::cluster::compatibility::{self, INCOMPATIBLE};
 use crate::cluster::ring_manager::{RingManager, RingMessage};
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode_master::has_no_rows;
@@ -82,9 +83,12 @@ impl From<AdministrationRefusal> for NotJoined {
             "seed-is-self" => Why::Itself,
             // The node that was asked says this of itself; see `serve`.
             "seed-unreachable" => Why::Outside,
-            "name-taken" | "removed" | "different-ring-size" | "node-holds-data" | "already-a-member" => {
-                Why::Final
-            }
+            "name-taken"
+            | "removed"
+            | "different-ring-size"
+            | "node-holds-data"
+            | "already-a-member"
+            | INCOMPATIBLE => Why::Final,
             _ => Why::Later,
         };
         Self { why, refusal }
@@ -190,6 +194,10 @@ async fn ask_and_take_over(
     join_data: JoinData,
     filled: BTreeSet<Partition>,
 ) -> Result<(), NotJoined> {
+    let record = compatibility::record_of(network, seed, SEED_WITHIN).await;
+    let record = record.map_err(|error| refused_by(seed, &error))?;
+    compatibility::check_own_setup(node, &record)?;
+
     let is_empty = join_data == JoinData::Nothing || (filled.is_empty() && state.members().count() == 1);
     let me = state.member(node.id);
     let name = me.map_or_else(|| node.name.clone(), |me| me.name.value().clone());
@@ -274,6 +282,7 @@ async fn ask_and_take_over(
     ring_manager.post_control(RingMessage::JoinCluster(Box::new(theirs), filled, leaves_others, done));
     let gone = || AdministrationRefusal::new("stopping", "the node is shutting down");
     joined.await.unwrap_or_else(|_| Err(gone()))?;
+    node.record().adopt(cluster, record);
     node.outside.store(false, Ordering::Relaxed);
 
     if joiner.name != name {

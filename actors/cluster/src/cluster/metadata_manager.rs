@@ -6,6 +6,7 @@
 pub mod file;
 
 use crate::cluster::administration::AdministrationRefusal;
+use crate::context::cluster_record;
 use crate::context::metadata::MetadataChange;
 use crate::context::metadata::exchange;
 use crate::context::node_core::{Ending, NodeCore};
@@ -175,7 +176,7 @@ impl MetadataManager {
         match file::copy_write(&self.metadata, &*self.node.store) {
             Ok(Some(write)) => self.node.storage.submit(vec![write], true, |_| {}),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "cannot copy the security settings to the store"),
+            Err(error) => tracing::warn!(%error, "cannot copy the metadata to the store"),
         }
     }
 
@@ -422,6 +423,7 @@ impl MetadataManager {
 /// What a node brings along when its cluster joins another one. Anybody could have changed a cluster that was not
 /// secured, so its users and security settings stay behind.
 fn carry_over(metadata: Metadata, was_secured: bool) -> Metadata {
+    let metadata = metadata.only(|name| name != cluster_record::NAMESPACE);
     if was_secured {
         return metadata;
     }

@@ -5,7 +5,7 @@ use ringwork_core::cluster::membership::{ChangeDetail, ChangeKind, ClusterState,
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::scale;
-use ringwork_core::limits::TARGET_N;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most partitions that a warning names.
@@ -95,15 +95,7 @@ fn by_nodes(
 
 /// A warning if copies of a key can share a node, although there are enough nodes.
 fn crowding(state: &ClusterState, plan: &Plan, n_val: usize) -> Option<String> {
-    let (before, after) = (state.target().owners(), &plan.claim.owners);
-    if n_val == TARGET_N
-        && BTreeSet::from_iter(before).len() < n_val
-        && plan.claim.violations.nodes_of(n_val) > 0
-    {
-        let advice =
-            "two of four copies will share a node; 'ringwork cluster rebalance' afterwards spreads them";
-        return (BTreeSet::from_iter(after).len() == n_val).then(|| advice.to_owned());
-    }
+    let after = &plan.claim.owners;
 
     let is_lost = |node| plan.statuses.get(&node).is_none_or(|status| *status == Status::Removed);
     let crowded = MoveOrder::of(state, after, n_val, is_lost).crowded;
@@ -125,14 +117,10 @@ fn lasting_crowding(owners: &[NodeId], n_val: usize) -> Option<String> {
     };
     let (crowded, size) = ((0..owners.len()).filter(is_crowded).count(), owners.len());
 
-    let advice = match n_val > TARGET_N {
-        true => "placement keeps only four copies apart",
-        false => "more nodes, or a ring whose size is a multiple of their number, keep them apart",
-    };
     (crowded > 0 && BTreeSet::from_iter(owners).len() >= n_val).then(|| {
         format!(
             "for {crowded} of {size} partitions, two of the {n_val} copies stay on one node, and are lost together; \
-             {advice}"
+             more nodes, or a ring whose size is a multiple of their number, keep them apart"
         )
     })
 }

@@ -331,7 +331,8 @@ impl RingManager {
             tracing::info!("members that had left were removed");
         }
         self.take_back_from_removed();
-        if self.state.repair_alone(me) {
+        // With a network the handoff manager rebuilds them, from the replicas that this node had before.
+        if self.node.address.get().is_none() && self.state.repair_alone(me) {
             tracing::warn!("this node now holds all partitions; data that only lost nodes had is lost");
         }
 

@@ -8,6 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// Written by the gossip agent and the ring manager, and read by vnodes and the handoff manager.
 #[derive(Default)]
 pub struct CompletenessState {
+    /// All replicas here have been complete at some time since the start.
+    pub has_caught_up: AtomicBool,
+    /// The node counts as in service without that, because no running member could help it to catch up.
+    pub is_catching_up_waived: AtomicBool,
+    /// The second since the start in which a probe has last asked the members about that.
+    pub waiver_asked_in_second: AtomicU64,
     /// The completeness epoch: how often all replicas of this node became incomplete. Raised before any other node can
     /// see this node as up again.
     pub epoch: AtomicU64,

@@ -81,6 +81,16 @@ pub trait Health: Send + Sync {
     fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> HookFuture<bool>;
     /// What an operator should look at, each with whether it needs action now.
     fn findings(&self) -> Vec<(bool, String)>;
+    /// What the replicas here have yet to fetch from groups that work.
+    fn backlog(&self) -> Option<String> {
+        None
+    }
+
+    /// Names the groups here that would not serve after the stop of one more node.
+    fn lack_of_spare_voters(&self) -> Option<String> {
+        None
+    }
+
     /// Adds the metrics.
     fn add_metrics(&self, metrics: &mut Metrics);
 }
@@ -114,6 +124,11 @@ impl EntityHooks {
 pub trait EntityBuilder: Any {
     /// What the node tells the other members about its entities, beside its features.
     fn features(&self) -> Vec<String>;
+    /// The names under which the entities are stored.
+    fn names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Reads the Raft groups from the store.
     fn open(self: Box<Self>, start: GroupsStart) -> Result<EntityHooks, String>;
 }
@@ -128,6 +143,8 @@ pub struct GroupsStart {
     pub is_torn: bool,
     /// The data directory is a copy, so it may be old.
     pub is_copy: bool,
+    /// The store is damaged or new, so it may have had groups that it no longer shows.
+    pub has_lost_data: bool,
     /// How often the replicas of each group are compared.
     pub scrub_interval: Duration,
     /// How fast their rows are read for that.
@@ -137,7 +154,14 @@ pub struct GroupsStart {
 impl GroupsStart {
     /// For a store that is whole and no copy.
     pub fn new(node: Arc<NodeCore>, scrub_interval: Duration, scrub_bytes_per_second: u64) -> Self {
-        Self { node, is_torn: false, is_copy: false, scrub_interval, scrub_bytes_per_second }
+        Self {
+            node,
+            is_torn: false,
+            is_copy: false,
+            has_lost_data: false,
+            scrub_interval,
+            scrub_bytes_per_second,
+        }
     }
 }
 

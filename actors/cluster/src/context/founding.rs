@@ -34,7 +34,7 @@ impl Founding {
     }
 
     /// Whether it has created a cluster and looks for seeds that are not members of it.
-    pub(crate) fn seeks(&self) -> bool {
+    pub fn seeks(&self) -> bool {
         self.seeks.load(Ordering::Relaxed)
     }
 
@@ -52,7 +52,8 @@ impl Founding {
         self.join_data.store(join_data, Ordering::SeqCst);
     }
 
-    pub(crate) fn invite(&self, address: String) {
+    /// Makes the search ask this address, too.
+    pub fn invite(&self, address: String) {
         let mut invited = locked(&self.invited);
         if address.len() <= ADDRESS_BYTES_MAX && invited.len() < INVITED_MAX {
             invited.insert(address);

@@ -5,6 +5,7 @@
 pub(crate) mod exchange;
 pub(crate) mod lease;
 
+use crate::context::cluster_record::{OwnSetup, PublishedRecord};
 use crate::context::node_core::NodeCore;
 use crate::context::refusal::AdministrationRefusal;
 use crate::context::run_time_settings::RunTimeSettings;
@@ -49,12 +50,14 @@ pub struct PublishedMetadata {
     settings: OnceLock<RunTimeSettings>,
     origin: Origin,
     confirmed: AtomicBool,
+    pub(super) record: PublishedRecord,
 }
 
 impl PublishedMetadata {
     /// Publishes `metadata`, for a node that has the features `own`.
-    pub fn new(metadata: Metadata, origin: Origin, own: BTreeSet<String>) -> Self {
+    pub fn new(metadata: Metadata, origin: Origin, own: BTreeSet<String>, setup: OwnSetup) -> Self {
         Self {
+            record: PublishedRecord::new(setup, &metadata),
             published: watch::Sender::new(Arc::new(metadata)),
             active: ArcSwap::default(),
             own,
@@ -122,6 +125,7 @@ impl PublishedMetadata {
     }
 
     pub(crate) fn publish(&self, metadata: Arc<Metadata>, active: BTreeSet<String>) {
+        self.record.follow(&metadata);
         if **self.active.load() != active {
             tracing::info!(features = ?active, "cluster features changed");
             self.active.store(Arc::new(active));

@@ -14,10 +14,12 @@ use ringwork_core::ids::Partition;
 use ringwork_core::module::outbox::{Action, Delivery, Job};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::locks::locked;
 use ringwork_platform::post::Later;
 use serde::{Deserialize, Serialize};
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -29,6 +31,9 @@ pub(crate) type Attempted = Result<Option<Action>, String>;
 pub type RunEffect = Box<dyn Fn(&[u8], Delivery) -> Later<Attempted> + Send + Sync>;
 /// Makes the message that tells a key why its effect was given up.
 pub type AnswerFailure = Box<dyn Fn(&[u8], &Action, String) -> Result<Action, String> + Send + Sync>;
+
+/// See [`Modules::report_backlog`].
+type BacklogCheck = Box<dyn Fn() -> Option<String> + Send>;
 
 /// An effect without its type.
 pub struct HostedEffect {
@@ -97,11 +102,21 @@ pub struct Modules {
     /// What the modules share with the links to other clusters.
     pub links: Links,
     pub(crate) receipts: Receipts,
+    backlog_checks: Mutex<Vec<BacklogCheck>>,
     /// They hold the node, so the stop removes them.
     pub entity_hooks: ArcSwapOption<EntityHooks>,
 }
 
 impl Modules {
+    /// Lets a module say what it has to build before this node can stand in for another, such as a search index.
+    pub fn report_backlog(&self, check: impl Fn() -> Option<String> + Send + 'static) {
+        locked(&self.backlog_checks).push(Box::new(check));
+    }
+
+    pub(crate) fn backlog(&self) -> Option<String> {
+        locked(&self.backlog_checks).iter().find_map(|check| check())
+    }
+
     /// The service with this name; `None` if it does not run here.
     pub fn named(&self, service: &str) -> Option<Arc<dyn Reachable>> {
         self.services.get()?.get(service)?.upgrade()

@@ -12,6 +12,7 @@ use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
+use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::handoff::schedule::Decisions;
@@ -126,6 +127,8 @@ struct OutgoingTransfer {
 
 /// The actor that starts, accepts and cancels the transfers of a node.
 pub struct HandoffManager {
+    /// The partitions that fetch items in a raise of the number of copies: for which number, and under which ownership.
+    filling: BTreeMap<Partition, (usize, Ownership)>,
     context: Arc<HandoffContext>,
     me: Option<Postbox<Self>>,
     schedule: Schedule,
@@ -175,6 +178,7 @@ impl HandoffManager {
             wanted: Repairs::default(),
             whole: BTreeSet::new(),
             rebuilt_into: BTreeMap::new(),
+            filling: BTreeMap::new(),
             merging: BTreeSet::new(),
             sessions: 0,
             absorbing: BTreeSet::new(),
@@ -288,7 +292,8 @@ impl HandoffManager {
 
         let (state, is_down) = (view.state(), |member| view.availability(member) == Availability::Down);
         moving
-            & &MoveOrder::of(state, state.target().owners(), self.context.node.quorum.n_val, is_down).waiting
+            & &MoveOrder::of(state, state.target().owners(), self.context.node.copies_written(), is_down)
+                .waiting
     }
 
     /// The repairs that other members have asked for and that can be sent now.

@@ -13,10 +13,12 @@ use crate::cluster::ring_manager::RingManager;
 use crate::context::node_core::NodeCore;
 use crate::operator::handoff_status::handoff_status;
 use crate::operator::setting_administration;
+
 use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState};
 use ringwork_core::gossip::detector;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::{N_VAL_MAX, TARGET_N};
+use ringwork_core::placement::LOCATION_N_MAX;
 use ringwork_core::placement::{PlacementNode, check};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{RingView, Role};
@@ -90,8 +92,10 @@ impl ClusterAdministration {
         let whole = state.unrepaired().next().is_none()
             && self.node.generations.lacking(state, self.node.id).is_empty()
             && !self.node.has_damage();
+
         state.is_settled()
             && whole
+            && super::safety::unsettled_by(&self.node).is_none()
             && caught_up
             && !self.node.is_outside()
             && super::setting_administration::are_features_known(&self.node)
@@ -226,9 +230,9 @@ impl Administration for ClusterAdministration {
             .map(|(node, member)| PlacementNode { node, location: member.location.value().clone() })
             .collect();
         let holders: Vec<NodeId> = state.ownership().iter().map(|ownership| ownership.holder).collect();
-        let location_n = TARGET_N.min(state.locations().len()).max(1);
-        let violations =
-            check(state.size(), &holders, &nodes, TARGET_N.max(self.node.quorum.n_val), location_n);
+        let target_n = TARGET_N.max(self.node.copies());
+        let location_n = target_n.min(state.locations().len()).clamp(1, LOCATION_N_MAX);
+        let violations = check(state.size(), &holders, &nodes, target_n, location_n);
 
         RingStatus {
             ring_size: state.size().count(),
@@ -279,7 +283,7 @@ impl Administration for ClusterAdministration {
             ));
         }
 
-        let n = n.unwrap_or(self.node.quorum.n_val);
+        let n = n.unwrap_or(self.node.copies());
         if !(1..=N_VAL_MAX).contains(&n) {
             return Err(AdministrationRefusal::new(
                 "bad-request",

@@ -163,6 +163,6 @@ impl<V: Vnode> LinkedService for Hosting<V> {
     fn send_later(&self, items: &[Bytes], partitions: &[Partition], since: Moment) {
         // Other replicas have decoded them already.
         let items = decode_items::<V>(items).unwrap_or_default();
-        self.0.send_later(items, partitions, self.0.node.quorum.n_val, Some(since));
+        self.0.send_later(items, partitions, self.0.node.copies_written(), Some(since));
     }
 }

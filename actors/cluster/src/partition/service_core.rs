@@ -59,7 +59,7 @@ pub struct ServiceCore<V: Vnode> {
     pub watchers: Arc<Watchers<V>>,
     /// The module's settings.
     pub config: V::Config,
-    /// Quorums for requests that do not name any. The number of replicas never changes.
+    /// Quorums for requests that do not name any. The number of replicas is not read here.
     pub(crate) quorum: ArcSwap<QuorumDefaults>,
     pub(crate) listings: Listings,
     /// Vnodes with changes for an index on this node.
@@ -168,7 +168,7 @@ impl<V: Vnode> ServiceCore<V> {
         let deadline = node.clock.moment() + REPLICATE_WITHIN;
         for item in changed {
             let hash = KeyHash::of(V::SERVICE, item.routing_key());
-            for entry in node.ring.load().preflist(V::SERVICE, &hash, node.quorum.n_val) {
+            for entry in node.ring.load().preflist(V::SERVICE, &hash, node.copies_written()) {
                 self.ask(&entry, (&entry).into(), &Ask::Merge(&item), ReplyTo::nobody(), deadline, false);
             }
         }
@@ -204,8 +204,8 @@ impl<V: Vnode> ServiceCore<V> {
 
         let never = move |_: &str| {
             Err(format!(
-                "the number of replicas of a service does not change while there is data: its keys would lie in other \
-                 places than they are looked for; it is {n} by quorum.n_val, for a cluster's whole life"
+                "the number of replicas does not change at run time: it is {n} by quorum.n_val. To raise it, restart one \
+                 node after the other with a higher value"
             ))
         };
 

@@ -6,6 +6,7 @@
 mod majority;
 
 use super::Service;
+use crate::context::losses;
 use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::listings::Slot;
 use crate::partition::messages::{PageAsk, ReplyTo, Sink, VnodeAnswer};
@@ -88,7 +89,9 @@ impl<'a, V: Vnode> Covering<'a, V> {
     pub fn list(self) -> Result<Listing<V>, Refusal> {
         let core = self.service.core();
         let node = &core.node;
-        if let Some(refusal) = self.service.not_serving() {
+        if let Some(refusal) =
+            self.service.not_serving().or_else(|| losses::refusal(node, V::SERVICE, &|_| true))
+        {
             return Err(refusal);
         }
 
@@ -97,8 +100,9 @@ impl<'a, V: Vnode> Covering<'a, V> {
 
         let now = node.clock.moment();
         let options = ListingOptions {
-            n: self.replicas.map_or(node.quorum.n_val, |n| n.clamp(1, node.quorum.n_val)),
-            held: node.quorum.n_val,
+            n: self.replicas.unwrap_or(usize::MAX).clamp(1, node.copies()),
+            // A raise to that number may begin during the listing.
+            held: node.quorum.n_val.max(node.copies_written()),
             // Differs for each listing and each node, to spread the load over the replicas.
             rotation: u64::from_be_bytes(node.id.tag()).wrapping_add(begun),
             after: self.after,

@@ -69,6 +69,8 @@ struct ReplicaRead<V: Vnode> {
     whole: bool,
     /// It was asked and will not answer.
     refused: bool,
+    /// Whether it has replied as a complete replica; `None` without a reply.
+    is_complete: Option<bool>,
     followed: u8,
     /// It was asked again because only others reach its node.
     by_relay: bool,
@@ -84,6 +86,7 @@ impl<V: Vnode> ReplicaRead<V> {
             asked: false,
             whole: false,
             refused: false,
+            is_complete: None,
             followed: 0,
             by_relay: false,
             attempt: 0,
@@ -112,6 +115,16 @@ impl<V: Vnode> ReadGather<V> {
         let lost = AtomicBool::new(false);
         let state = Mutex::new(state);
         Arc::new_cyclic(|me| Self { me: me.clone(), service, command, digest, deadline, listed, lost, state })
+    }
+
+    /// The primaries that have replied, unless one of them is complete.
+    pub(super) fn primaries_in_doubt(&self) -> Vec<PreflistEntry> {
+        let places = &self.state().places;
+        if places.iter().any(|place| place.is_complete == Some(true)) {
+            return Vec::new();
+        }
+        let replied = places.iter().filter(|place| place.is_complete.is_some()).map(|place| place.entry);
+        replied.filter(|entry| entry.node == entry.possession.holder).collect()
     }
 
     /// The command that is asked.
@@ -407,6 +420,9 @@ impl<V: Vnode> ReadGather<V> {
                 place.refused = true;
             }
             if replica < self.listed {
+                if !matches!(answer, ReadAnswer::Refused(_)) {
+                    state.places[replica].is_complete = Some(answer == ReadAnswer::Complete);
+                }
                 state.quorum.answer(replica, answer);
             } else {
                 state.quorum.hinted_answered();

@@ -92,10 +92,16 @@ impl<V: Vnode> KeyRequest<'_, V> {
         &self,
         command: V::Command,
     ) -> Result<(Vec<V::Reply>, Vec<V::Item>), CallError> {
+        let copies = self.service.0.node.record().copies();
         let gather = self.gather(Vec::new(), Some(command)).await?;
         let ran = gather.ran();
         if ran.iter().any(|(_, changed)| !changed.is_empty()) {
             self.service.0.note_write();
+        }
+
+        if copies.readable() < copies.written {
+            Box::pin(self.merge_all(ran.iter().flat_map(|(_, changed)| changed.iter().cloned()).collect()))
+                .await?;
         }
 
         let are_equal = ran.windows(2).all(|two| two[0].1 == two[1].1);
@@ -113,7 +119,12 @@ impl<V: Vnode> KeyRequest<'_, V> {
         items: Vec<V::Item>,
         command: Option<V::Command>,
     ) -> Result<Arc<WriteGather<V>>, CallError> {
-        let (rules, deadline) = self.begin()?;
+        let (mut rules, deadline, copies) = self.begin_write()?;
+        // A new replica lacks the older items until the raise has filled it, so it must not run a command.
+        if command.is_some() && copies.readable() < copies.written {
+            rules = self.begin()?.0;
+        }
+
         if let Some(refusal) = self.without_space(&items, command.as_ref()) {
             return Err(CallError::Refused(refusal));
         }

@@ -253,6 +253,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         asking: ReplicaOrder<'_>,
     ) -> Result<(PreflistEntry, V::Reply), Refusal> {
         let (rules, deadline) = self.begin().map_err(|error| Refusal::Unavailable(error.to_string()))?;
+        self.lost().map_or(Ok(()), Err)?;
         match self
             .coordinate(&self.preflist(&rules), &Command::new(read, asking, deadline, false), false)
             .await
@@ -277,7 +278,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         command: V::Command,
         objections: &mut Objections<V::Reply>,
     ) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
-        let (rules, deadline) = self.begin()?;
+        let (rules, deadline, _copies) = self.begin_write()?;
         if let Some(refusal) = self.without_space(&[], Some(&command)) {
             return Ok(WriteResult::refused(refusal));
         }
@@ -381,6 +382,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
         // Response times of this node's own vnodes are not measured by the network, so this node is never late.
         let is_late = |other| other != node.id && node.peers.latencies.is_late(other);
         let mut coordination = command.coordination(preflist, is_late);
+        // While the number of copies is raised, the new replicas only take the results.
+        let readable = node.copies();
+        if preflist.len() > readable {
+            coordination.restrict(|replica| replica < readable);
+        }
         if may_have_run {
             coordination.has_run_elsewhere();
         }

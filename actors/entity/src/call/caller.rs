@@ -264,7 +264,7 @@ impl Caller {
             view.state(),
             &self.locations(view.state()),
             group,
-            self.node.quorum.n_val,
+            self.node.copies_written(),
         )
     }
 

@@ -29,7 +29,7 @@ pub(crate) const TOO_OLD: &str = "it is too old to tell whether it has been deli
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Creation {
     pub(crate) id: u64,
-    /// The number of voters that a group should have.
+    /// The number of voters that a group should have, until the cluster has a record of its copies.
     pub(crate) copies: usize,
     /// The first replicas have the ids of their disks. A list is encoded like a map, and takes a third of the memory.
     pub(crate) voters: Vec<Vec<(ReplicaId, NodeId)>>,
@@ -38,6 +38,11 @@ pub(crate) struct Creation {
 impl Wire for Creation {}
 
 impl Creation {
+    /// Whether it replaces one that all members have lost. Its groups have no voters until an operator recovers them.
+    pub(crate) fn replaces_lost_one(&self) -> bool {
+        self.voters.iter().all(Vec::is_empty)
+    }
+
     /// Earlier releases would look for keys in the wrong groups.
     pub(crate) fn has_many_groups(&self) -> bool {
         self.voters.len() > crate::store::placement::GROUPS_PER_NODE_MAX
@@ -100,6 +105,8 @@ pub(crate) enum Request {
     GreetBriefly {
         disk: u64,
     },
+    /// `bool`: whether the node has lost data, and may have known a creation before.
+    MayHaveForgotten,
 }
 
 /// A range of an index, or of the keys of an entity. Bounds and rows lack the prefix that all of these rows have.

@@ -122,6 +122,7 @@ impl Consensus {
             Request::Greet { disk, is_creating } => {
                 reply.send(encoded(&self.greeting(from, disk, is_creating)))
             }
+            Request::MayHaveForgotten => reply.send(encoded(&self.local.may_have_forgotten())),
             Request::GreetBriefly { disk } => reply.send(encoded(&self.brief_greeting(disk))),
             Request::Leader { leader, within, .. } | Request::Scan { leader, within, .. }
                 if leader != node.id =>

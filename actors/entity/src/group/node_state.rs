@@ -28,6 +28,8 @@ pub(crate) type MakeShared = Box<dyn Fn() -> Rc<dyn Any> + Send + Sync>;
 pub(crate) struct Summary {
     /// The target that `misplaced` is about.
     pub(crate) target: Option<TargetKey>,
+    /// The number of voters that it is about.
+    pub(crate) copies: usize,
     pub(crate) replicas: usize,
     pub(crate) led: usize,
     /// Those of the led ones that another node could lead.
@@ -37,6 +39,10 @@ pub(crate) struct Summary {
     pub(crate) without_majority: usize,
     /// They lack a voter, and cannot lose another one.
     pub(crate) at_risk: usize,
+    /// They work, and their replicas here do not have all committed entries yet.
+    pub(crate) catching_up: usize,
+    /// They have no leader now, or cannot lose another voter.
+    pub(crate) without_spare: usize,
     /// Their rows here are damaged.
     pub(crate) damaged: usize,
     /// In the groups that it leads.
@@ -60,6 +66,8 @@ pub(crate) struct RollbackDetector {
     /// The data directory is a copy, and not every member has said yet that it is not old. It is waited for without a
     /// limit, because the one that is missing may be the only other node with an entry that the copy lacks.
     pub(crate) is_unconfirmed_copy: bool,
+    /// The node has lost data and knows of no groups, so it cannot tell whether they were ever created.
+    pub(crate) may_have_forgotten: bool,
 }
 
 impl RollbackDetector {
@@ -136,6 +144,18 @@ impl NodeState {
     pub(crate) fn set_creation(&self, creation: Creation, logs: Table) {
         self.caller.note_creation(creation.voters.len());
         let _ = self.creation.set((creation, logs));
+    }
+
+    /// See [`RollbackDetector::may_have_forgotten`].
+    pub(crate) fn may_have_forgotten(&self) -> bool {
+        locked(&self.detector).may_have_forgotten
+    }
+
+    /// The number of voters that a group should have. It is never lowered.
+    pub(crate) fn copies(&self) -> usize {
+        let recorded = self.node.record().current().copies.map(|copies| copies.written);
+        let created = self.creation.get().map(|(creation, _)| creation.copies);
+        recorded.max(created).unwrap_or(self.node.quorum.n_val)
     }
 
     pub(crate) fn disk(&self) -> u64 {

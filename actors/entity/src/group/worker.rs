@@ -414,7 +414,8 @@ impl GroupWorker {
         let groups = groups.min(groups_here.max(placement::GROUPS_PER_NODE_MAX));
         let fitness = match () {
             () if node.store.space().is_some_and(|space| space.is_full()) => Fitness::Full,
-            () if node.storage.is_slow() => Fitness::Slow,
+            // A program that lacks an entity can store its rows, but would refuse its calls.
+            () if node.storage.is_slow() || node.record().lacks_entities() => Fitness::Slow,
             () => Fitness::Fit,
         };
         let now = RoundInput {
@@ -467,7 +468,7 @@ impl GroupWorker {
 
     fn publish_summary(&mut self) {
         let RoundInput { now, may_vote, target, ref reachable, .. } = self.round_input;
-        let mut summary = Summary { target, ..Summary::default() };
+        let mut summary = Summary { target, copies: self.preferences.copies, ..Summary::default() };
 
         for group in self.groups.values_mut() {
             group.comparand.take_if(|comparand| comparand.is_forgotten(now));
@@ -476,6 +477,8 @@ impl GroupWorker {
                 let is_lacking = group.intended.contains(&self.local.node.id);
                 summary.misplaced += usize::from(is_lacking);
                 summary.without_leader += usize::from(is_lacking && group.is_silent);
+                summary.catching_up += usize::from(is_lacking && !group.is_silent);
+                summary.without_spare += usize::from(is_lacking && group.is_silent);
                 continue;
             };
             summary.replicas += 1;
@@ -500,11 +503,20 @@ impl GroupWorker {
             summary.without_leader += usize::from(is_leaderless);
             summary.without_majority += usize::from(is_leaderless && spare.is_none());
             summary.at_risk += usize::from(group.leader.is_some() && lacks_one && spare == Some(0));
+
+            let is_current = may_vote
+                && is_member
+                && replica.leader().is_some()
+                && !replica.is_behind
+                && !group.needs_copy();
+            let is_intended = group.intended.contains(&self.local.node.id);
+            summary.catching_up += usize::from(is_intended && !is_current && !is_leaderless);
+            summary.without_spare += usize::from(is_leaderless || replica.leads() && spare <= Some(0));
         }
 
         let before = std::mem::replace(&mut locked(&self.local.summaries)[self.number], summary);
         let for_ring = |summary: Summary| {
-            (summary.target, summary.misplaced + summary.damaged == 0, summary.replicas == 0)
+            (summary.target, summary.copies, summary.misplaced + summary.damaged == 0, summary.replicas == 0)
         };
         if for_ring(before) != for_ring(summary) {
             entity_hooks::note_change(&self.local.node);

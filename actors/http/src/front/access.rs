@@ -20,10 +20,11 @@ use std::time::Duration;
 /// The routes that need no login, for health checks and load balancers. They have no parameters, and come before those
 /// of modules, so a path that equals one of them is served by it.
 /// The files of the dashboard have no data, and show the form for the login.
-const PUBLIC_ROUTES: [&str; 7] = [
+const PUBLIC_ROUTES: [&str; 8] = [
     "/ping",
     "/health/live",
     "/health/ready",
+    "/health/safe",
     "/admin/ui",
     "/admin/ui/",
     "/admin/ui/dashboard.js",

@@ -73,7 +73,7 @@ pub(super) fn indexes(
         return Err(Failure::invalid("notfound"));
     }
 
-    let n_val = Some(riak.app.core.quorum.n_val as u32);
+    let n_val = Some(riak.app.core.copies() as u32);
     let index = |(name, schema): (String, String)| messages::Index {
         name: name.into(),
         schema: Some(schema.into()),

@@ -95,7 +95,7 @@ impl KvStore {
 
     /// Removes a bucket's own properties, so that those of its type apply again.
     pub async fn reset_bucket_props(&self, bucket_type: &str, bucket: &[u8]) -> Result<(), ChangeFailure> {
-        let n_val = self.calls.core().node.quorum.n_val;
+        let n_val = self.calls.core().node.copies();
         let (name, bucket) = (bucket_type.to_owned(), bucket.to_vec());
         self.change(move |metadata, at| {
             directory::reset_bucket(metadata, &name, &bucket, n_val, at).map(|_| ())

@@ -27,7 +27,7 @@ impl KvStore {
     /// The number of replicas that every object of a bucket has.
     pub(super) fn replicas_of(&self, bucket_type: &str, bucket: &[u8]) -> usize {
         let node = &self.calls.core().node;
-        directory::least_n_val_of_bucket(&node.metadata.current(), bucket_type, bucket, node.quorum.n_val)
+        directory::least_n_val_of_bucket(&node.metadata.current(), bucket_type, bucket, node.copies())
     }
 
     fn conflicts(&self, bucket_type: &str, bucket: &[u8]) -> Conflicts {
@@ -38,7 +38,7 @@ impl KvStore {
     /// Lists the buckets of a type that contain a readable value, in ascending order.
     pub fn buckets(&self, bucket_type: &str, within: Duration) -> Buckets {
         let node = &self.calls.core().node;
-        let (metadata, n_val) = (node.metadata.current(), node.quorum.n_val);
+        let (metadata, n_val) = (node.metadata.current(), node.copies());
         self.statistics.lists.add(self.now());
         Buckets {
             replicas: directory::least_n_val_of_type(&metadata, bucket_type, n_val),

@@ -73,6 +73,18 @@ pub fn replacement(metadata: &Metadata, name: &str, old: &[u8], new: &[u8]) -> R
     Ok(new.remembering(least).to_bytes())
 }
 
+/// Why a cluster with so many copies would refuse the requests for a type or bucket with these properties.
+pub fn objection(value: &[u8], copies: usize) -> Option<String> {
+    let props = Overrides::from_bytes(value);
+    let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
+    ["r", "w", "dw", "rw", "pr", "pw", "node_confirms"].into_iter().find_map(|name| {
+        let count = number(props.get(name)?).filter(|count| *count > copies as u64)?;
+        Some(format!(
+            "it has {name} = {count}, and that cluster has quorum.n_val = {copies}. Raise that there, or lower \
+             {name} here"))
+    })
+}
+
 /// The rule for siblings of each type, and of each bucket that has another one, by the prefix of their objects' names.
 pub fn rules_for_siblings(metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
     let quorum = QuorumDefaults::of(N_VAL_MAX);

@@ -4,8 +4,8 @@
 use ringwork_cluster::cluster::metadata_manager::file::keep_origin;
 use ringwork_cluster::cluster::ring_manager::file as ring_file;
 use ringwork_cluster::context::metadata::Origin;
-use ringwork_core::cluster::membership::{ClusterState, Status};
-use ringwork_core::ids::NodeId;
+use ringwork_core::cluster::membership::ClusterState;
+
 use ringwork_core::module::store::StoreError;
 use ringwork_core::wire::Kind;
 use ringwork_platform::files::{self, FileError, io_error};
@@ -15,11 +15,6 @@ use std::path::{Path, PathBuf};
 
 /// This file exists from when a start finds that synced data is lost, until the store says what follows from that.
 const MARKER: &str = "lost-commits";
-
-/// Whether other nodes have copies of this node's data.
-pub(super) fn has_other_copies(state: &ClusterState, me: NodeId, copies: usize) -> bool {
-    copies > 1 && state.members().any(|(node, member)| node != me && member.status() != Status::Joining)
-}
 
 /// Why a node without other copies does not go on.
 pub(super) fn refusal(what: &str) -> StoreError {

@@ -2,10 +2,12 @@
 //! rebuilt from the other replicas. What can still be read is merged in first, because it may be the last copy.
 
 use super::damage;
+use ringwork_cluster::context::cluster_record::has_other_copies;
 use ringwork_cluster::context::node_core::{Ending, NodeCore};
 use ringwork_cluster::partition::hosted::Services;
 use ringwork_cluster::partition::switch;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::internal::losses::Missing;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Moment;
@@ -89,7 +91,7 @@ impl Healer {
 
     /// Takes note of new damage. Returns why the node cannot go on with it.
     fn admit(&mut self, node: &NodeCore, keyspace: &KeyspaceId, cause: &str) -> Result<(), String> {
-        let has_copies = damage::has_other_copies(node.ring.load().state(), node.id, node.quorum.n_val);
+        let has_copies = has_other_copies(node.ring.load().state(), node.id, node.copies());
         if !has_copies && !self.accepted.contains(keyspace) {
             return Err(damage::refusal(&format!("{cause} (keyspace {keyspace})")).to_string());
         }
@@ -154,5 +156,12 @@ async fn distrust(node: &Arc<NodeCore>, services: &Services, keyspace: &Keyspace
     for (partition, generation) in places {
         switch::set_aside(node, services, partition, generation).await?;
     }
+    // A node without other copies gets here only if its operator has accepted the loss.
+    if let KeyspaceId::Vnode { service, partition, .. } = keyspace
+        && has_other_copies(node.ring.load().state(), node.id, node.copies())
+    {
+        node.generations.note_missing(*partition, Missing::of(service.clone()));
+    }
+
     node.storage.barrier(true).await.map(|()| true).map_err(|error| error.to_string())
 }

@@ -2,13 +2,15 @@
 //! files missing, and that no boot number is used twice. It does not know the other files of the directory.
 
 use crate::node::options::NodeOptions;
+use bytes::Bytes;
 use ringwork_core::cluster::membership::{Member, Status};
 use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::limits::BOOTS_MAX;
-use ringwork_core::module::store::{Store, StoreError};
+use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write};
 use ringwork_core::wire::Kind;
 use ringwork_platform::files::{self, FileError};
 use ringwork_platform::randomness::Randomness;
+use ringwork_store::engine::disk::has_store;
 use ringwork_store::incarnation::{boot_write, kept_boot};
 use ringwork_store::start_error::StartError;
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,8 @@ use std::fs::{self, File, TryLockError};
 use std::path::Path;
 
 const IDENTITY_FILE_VERSION: u16 = 1;
+/// The key in the node's keyspace with the id of the node that the store belongs to.
+const OWNER_KEY: &[u8] = b"owner";
 /// The address of a node that has no cluster address.
 pub(crate) const NOWHERE: &str = "nowhere:0";
 
@@ -62,6 +66,28 @@ pub(crate) fn count_boot(store: &dyn Store, boot: Boot) -> Result<(Boot, Boot), 
     Ok((boot, kept))
 }
 
+/// Refuses the store of another node, and marks one that has no owner yet.
+pub(crate) fn claim_store(store: &dyn Store, directory: &Path, node: NodeId) -> Result<(), StartError> {
+    let own = store.open(&KeyspaceId::Node)?;
+    match own.tree.get(OWNER_KEY)? {
+        Some(owner) if *owner == node.0 => Ok(()),
+        Some(_) => Err(StartError::Mismatch(format!(
+            "{} belongs to another node than {}. Way out: put this node's own files back; or move the store away, and \
+             start the node with --rebuild",
+            directory.join("store").display(),
+            directory.join("identity").display()
+        ))),
+        None => {
+            let value = Some(Bytes::copy_from_slice(&node.0));
+            Ok(store.commit(&mut vec![Write {
+                tree: own.slot,
+                key: Bytes::from_static(OWNER_KEY),
+                value,
+            }])?)
+        }
+    }
+}
+
 /// The boot id of this machine. Empty if the system has none.
 pub(crate) fn machine_boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
@@ -86,7 +112,9 @@ pub(crate) fn identify(
 
     let before = match (before, directory) {
         (None, Some(directory)) => {
-            if ["ring", "store", "commit-mark"].iter().any(|name| directory.join(name).exists()) {
+            if ["ring", "commit-mark"].iter().any(|name| directory.join(name).exists())
+                || has_store(&directory.join("store"))
+            {
                 return Err(StartError::Missing(directory.join("identity")));
             }
             let node = NodeId::from_random(randomness.bytes().map_err(StartError::Randomness)?);

@@ -127,6 +127,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Fills a new node with what can be read in the `store.damaged` of another data directory.
+    #[doc(hidden)]
+    pub fn salvage(mut self, directory: PathBuf) -> Self {
+        self.salvaged_directory = Some(directory);
+        self
+    }
+
+    /// Deletes the data of modules that the node does not run.
+    #[doc(hidden)]
+    pub fn drop_modules(mut self, modules: Vec<String>) -> Self {
+        self.dropped_modules = modules;
+        self
+    }
+
     /// How often all tables are verified and the replicas of entities compared, and how fast.
     #[doc(hidden)]
     pub fn scrub_every(mut self, interval: std::time::Duration, bytes_per_second: u64) -> Self {

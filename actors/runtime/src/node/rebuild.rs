@@ -3,6 +3,7 @@
 //! and makes the next start a rebuild too if this one is interrupted. It does not know what is fetched from which node.
 
 use ringwork_platform::files::io_error;
+use ringwork_store::engine::disk::has_store;
 use ringwork_store::start_error::StartError;
 use std::fs::{self, File};
 use std::path::Path;
@@ -25,7 +26,7 @@ pub(crate) fn prepare(directory: &Path, asked: bool) -> Result<bool, StartError>
         return Err(StartError::NoIdentity(directory.to_owned()));
     }
     let store = directory.join("store");
-    if fs::read_dir(&store).is_ok_and(|mut entries| entries.next().is_some()) {
+    if has_store(&store) {
         return Err(StartError::StoreInTheWay(store));
     }
     File::create(&marker).and_then(|file| file.sync_all()).map_err(io_error(&marker))?;

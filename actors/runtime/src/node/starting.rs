@@ -6,23 +6,26 @@ mod directory;
 mod services;
 mod shared_state;
 
+use super::dormant;
 use super::old_data::OldDataCheck;
+use super::salvage::Salvage;
 use super::wiring::Wiring;
-use super::{Node, NodeBuilder, certificate_care, healing, watchdog};
+use super::{Node, NodeBuilder, certificate_care, displaced, healing, watchdog};
 use cluster::{
     look_for_cluster, open_network, start_cluster_state, start_gossip, start_handoff, wait_for_ring,
 };
 use directory::{DataDirectory, KeptCluster, NewRun};
 use ringwork_cluster::cluster::metadata_manager::{self};
+use ringwork_cluster::cluster::record_keeping;
 use ringwork_cluster::context::entity_hooks::GroupsStart;
-use ringwork_cluster::context::quarantine;
 use ringwork_cluster::context::run_time_settings::{self, RunTimeSettings};
+use ringwork_cluster::context::{condition, losses, quarantine};
 use ringwork_net::cluster_clock::ClusterClock;
 use ringwork_platform::spawner::{Spawner, spawn};
 use ringwork_platform::time::Clock;
 use ringwork_store::refills::Refills;
 use ringwork_store::start_error::StartError;
-use services::{check_service_names, effects_by_name, start_jobs, start_services};
+use services::{check_service_names, effects_by_name, own_setup, start_jobs, start_services};
 use shared_state::{CoreParts, build_core};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -37,20 +40,33 @@ impl NodeBuilder {
         let cluster_clock = ClusterClock::over(options.clock.clone());
         options.clock = Clock::of(cluster_clock.clone());
 
+        let salvage =
+            self.salvaged_directory.map(|source| Salvage::prepare(&source, &mut options)).transpose()?;
         let mut directory = DataDirectory::open(&options)?;
         let in_memory = self.services.iter().filter(|service| service.is_in_memory);
         let in_memory: Vec<_> = in_memory.map(|service| service.name).collect();
         let mut cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
         let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
-        let opened = directory.open_store(&options, &cluster, self.accepts_loss, forgets_after)?;
+        let mut opened = directory.open_store(&options, &cluster, self.accepts_loss, forgets_after)?;
+
+        if let Some(salvage) = salvage {
+            opened.load(salvage, &mut cluster, &directory.identity, options.clock.wall_ms())?;
+        }
+        metadata_manager::file::join_copy(&mut cluster.metadata, &*opened.store)?;
+        cluster.check_copies(&options)?;
+        let mut setup = own_setup(&options, &directory, &self.services, self.entities.as_deref());
+        setup.dormant_modules =
+            dormant::modules(&*opened.store, &setup.program.modules, &self.dropped_modules)?;
+        dormant::refuse_moves(&setup.dormant_modules, &cluster.state, directory.identity.node)?;
+
         let opened = opened.with_memory(&in_memory, &options)?;
 
         let spawner =
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
                 .map_err(StartError::Thread)?;
         let new_run = directory.begin_life(&options, opened, &mut cluster)?;
-        let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside, .. } = cluster;
-        metadata_manager::file::join_copy(&mut metadata, &*new_run.store)?;
+        let KeptCluster { ring_file, metadata_file, mut state, metadata, outside, .. } = cluster;
+
         let NewRun { last_run, is_torn, is_copy, may_be_old, is_damaged, .. } = new_run;
 
         let parts = CoreParts {
@@ -60,12 +76,14 @@ impl NodeBuilder {
             spawner: spawner.clone(),
             takes_any_ring_size: self.takes_any_ring_size,
             refills: Refills::of(&in_memory),
+            setup,
         };
         let core = build_core(&options, &directory.identity, new_run, &state, parts);
         core.note_start(may_be_old, is_damaged)?;
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let _ = core.modules.effects.set(effects);
         quarantine::answer(&core);
+        losses::serve(&core);
 
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
@@ -74,6 +92,7 @@ impl NodeBuilder {
         let mut start = GroupsStart::new(core.clone(), self.scrub_interval, self.scrub_bytes_per_second);
         start.is_torn = is_torn;
         start.is_copy = is_copy;
+        start.has_lost_data = is_damaged || core.generations.is_missing_data();
         super::groups::open(self.entities, start)?;
 
         directory.end_start(&*core.store)?;
@@ -81,7 +100,7 @@ impl NodeBuilder {
         run_time_settings.extend(run_time_settings::of_node(&core));
         core.metadata.register(RunTimeSettings::new(run_time_settings));
 
-        let wiring = Arc::new(Wiring::new(core.clone(), old_data.clone()));
+        let wiring = Arc::new(Wiring::new(core.clone(), old_data.clone(), directory.file(displaced::FILE)));
         let stamp = state.stamp();
         let (network, moved) = open_network(&options, &core, &wiring, directory.born, &mut state).await?;
         let ring_manager = start_cluster_state(
@@ -112,6 +131,9 @@ impl NodeBuilder {
             look_for_cluster(&core, &ring_manager, cluster.seeds, outside, moved);
         }
         start_jobs(&core);
+        condition::serve(&core);
+        let node = Arc::downgrade(&core);
+        spawner.on_control(move || drop(spawn(record_keeping::run(node))));
 
         let integrity = core.store.integrity();
         integrity.inspect(|store| store.scrub_every(self.scrub_interval, self.scrub_bytes_per_second));

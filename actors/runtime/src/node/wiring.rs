@@ -2,10 +2,12 @@
 //! which message family, and what guests may send. It runs on the threads of the connections, so it only posts to
 //! mailboxes.
 
+use super::displaced;
 use super::old_data::OldDataCheck;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use ringwork_cluster::cluster::claimant;
+use ringwork_cluster::cluster::compatibility;
 use ringwork_cluster::cluster::founding;
 use ringwork_cluster::cluster::gossip_agent::{AgentMessage, GossipAgent};
 use ringwork_cluster::cluster::introduction;
@@ -31,6 +33,7 @@ use ringwork_platform::post::Postbox;
 use ringwork_platform::spawner::spawn;
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
@@ -71,6 +74,7 @@ impl Drop for PartsGuard {
 pub(crate) struct Wiring {
     node: Arc<NodeCore>,
     old_data: Arc<OldDataCheck>,
+    displaced_file: Option<PathBuf>,
     parts: ArcSwapOption<Parts>,
     /// Set when the gossip agent has started, which needs the network.
     pub(crate) agent: OnceLock<Postbox<GossipAgent>>,
@@ -79,9 +83,14 @@ pub(crate) struct Wiring {
 }
 
 impl Wiring {
-    pub(super) fn new(node: Arc<NodeCore>, old_data: Arc<OldDataCheck>) -> Self {
+    pub(super) fn new(
+        node: Arc<NodeCore>,
+        old_data: Arc<OldDataCheck>,
+        displaced_file: Option<PathBuf>,
+    ) -> Self {
         Self {
             node,
+            displaced_file,
             old_data,
             parts: ArcSwapOption::default(),
             agent: OnceLock::new(),
@@ -245,6 +254,8 @@ impl Wiring {
                 spawn(async move { joining::serve(node, manager, &body, respond).await });
             }
             families::STANDING => founding::serve_standing(&self.node, &body, respond),
+            families::RECORD => compatibility::serve_record(&node, respond),
+            families::EXPECTED => displaced::hear(&node, self.displaced_file.as_deref(), &body),
             families::INTRODUCTION => {
                 let by = from.node;
                 spawn(async move { introduction::serve(node, manager, by, &body, respond).await });
@@ -373,6 +384,10 @@ impl NetworkHandler for Wiring {
     fn transfer(&self, from: NodeId, stream: TransferStream) {
         // Dropped if there is no manager or its mailbox is full. The sender tries again.
         self.node.tell_handoff(HandoffNotice::Connected(from, stream));
+    }
+
+    fn found_stranger(&self, expected: NodeId) {
+        spawn(displaced::tell(self.node.clone(), expected));
     }
 
     fn told_unknown(&self, by: NodeId) {

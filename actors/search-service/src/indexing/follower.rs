@@ -109,6 +109,12 @@ impl<S: Source> Follower<S> {
     }
 
     pub(super) async fn run(mut self) {
+        let indexes = Arc::downgrade(&self.indexes);
+        self.core.modules.report_backlog(move || {
+            let are_built = indexes.upgrade()?.are_built.load(Ordering::Relaxed);
+            (!are_built).then(|| "its search indexes are being built".to_owned())
+        });
+
         let mut metadata = self.core.metadata.subscribe();
         while !self.core.is_stopping() {
             // Continue immediately if the last round left work.
@@ -132,7 +138,11 @@ impl<S: Source> Follower<S> {
                 // Changes may be on their way to vnodes that have not reported any yet.
                 self.changed.extend(self.feeds.keys());
             }
-            if let Err(error) = self.round().await {
+            let round = self.round().await;
+            let are_built = self.reading.is_empty() && self.caught_up.len() == self.feeds.len();
+            self.indexes.are_built.store(are_built, Ordering::Relaxed);
+
+            if let Err(error) = round {
                 tracing::warn!(target: LOG_TARGET, %error, "an index is opened again");
                 self.start_again();
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -236,7 +246,7 @@ impl<S: Source> Follower<S> {
     /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
     fn open_and_close(&mut self) -> Result<(), IndexError> {
         let metadata = self.core.metadata.current();
-        let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.quorum.n_val)
+        let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.copies())
             .into_iter()
             .map(|(name, wanted)| (version(&name, &wanted.schema), wanted))
             .collect();
@@ -298,7 +308,7 @@ impl<S: Source> Follower<S> {
 
     /// Begins or resumes the feeds of the vnodes that have documents for this node's indexes.
     async fn follow(&mut self, size: RingSize) -> Result<(), IndexError> {
-        let n = self.core.quorum.n_val;
+        let n = self.core.copies();
         let wanted = {
             let view = self.core.ring.load();
             feeding(size, n, |partition| view.state().holder(partition) == Some(self.core.id))

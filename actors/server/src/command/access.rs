@@ -41,6 +41,7 @@ pub fn authorization() -> Result<Option<String>, CliError> {
 pub fn encryption() -> Result<Arc<ClientConfig>, CliError> {
     let trusted = rustls_native_certs::load_native_certs().certs;
     if let Some(directory) = var_os(CERTIFICATES_VARIABLE).filter(|directory| !directory.is_empty()) {
+        super::source::refuse_url(Path::new(&directory))?;
         return certificates::for_client(Path::new(&directory), trusted)
             .map_err(|error| CliError::Failed(format!("{CERTIFICATES_VARIABLE}: {error}")));
     }

@@ -3,6 +3,7 @@
 
 use super::access::{self, CERTIFICATES_VARIABLE, LOGIN_VARIABLE};
 use super::progress::Progress;
+use crate::command::outgoing::install_crypto_provider;
 use awc::error::{ConnectError, PayloadError, SendRequestError};
 use awc::http::{Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
@@ -277,6 +278,7 @@ impl NodeClient {
     ) -> Result<Self, CliError> {
         let (address, is_https) = NodeUrl::with_scheme(url)?;
 
+        install_crypto_provider();
         let mut connector = awc::Connector::new().timeout(CONNECT_TIMEOUT);
         let mut ipv6 = None;
         if let Some(mut encryption) = encryption(is_https)? {

@@ -2,6 +2,7 @@
 
 use super::client::{CliError, printable};
 use bytes::Bytes;
+use ringwork_platform::files::is_url;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
@@ -40,8 +41,21 @@ impl<R: Read> Read for Typed<R> {
     }
 }
 
+/// Refuses a URL that was given in place of a path.
+pub fn refuse_url(path: &Path) -> Result<(), CliError> {
+    if !is_url(path) {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "{} is a URL, but a path on this machine is needed. Use a local or mounted path, and copy the files with \
+         another tool",
+        printable(&path.to_string_lossy())
+    )))
+}
+
 /// Reads a whole file. Fails if it is larger than `bytes_max`.
 pub fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
+    refuse_url(file)?;
     let is_input = file == Path::new(STANDARD_INPUT);
     let shown = match is_input {
         true => "the standard input".to_owned(),

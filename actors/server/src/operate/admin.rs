@@ -128,7 +128,7 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
         .configure(user::routes);
 }
 
-fn refused(refusal: AdministrationRefusal) -> Problem {
+pub(super) fn refused(refusal: AdministrationRefusal) -> Problem {
     Problem::administration(refusal)
 }
 

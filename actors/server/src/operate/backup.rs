@@ -14,6 +14,7 @@ pub mod routes;
 pub use portable::{BatchRoute, Exporter, ImportRequest, Kind, Portable, joined};
 pub use restorable::{Lookup, RecoveredPart, Renew, Restorable, Selection};
 
+use ringwork_cluster::context::cluster_record;
 use ringwork_cluster::context::quarantine;
 use ringwork_core::replication::directory;
 use ringwork_replication::NOTES;
@@ -25,5 +26,11 @@ pub const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
 pub const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
 /// The namespaces that no backup needs. A restored link would send old data to its target.
-pub const NOT_BACKED_UP: [&str; 5] =
-    [origins::NAMESPACE, last::NAMESPACE, directory::NAMESPACE, NOTES, quarantine::NAMESPACE];
+pub const NOT_BACKED_UP: [&str; 6] = [
+    cluster_record::NAMESPACE,
+    origins::NAMESPACE,
+    last::NAMESPACE,
+    directory::NAMESPACE,
+    NOTES,
+    quarantine::NAMESPACE,
+];

@@ -3,11 +3,12 @@
 use super::admin::{self, handoff, revocation, setting, user};
 use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{compact, health, history, outbox, overview, quarantine};
+use super::{compact, health, history, outbox, overview, quarantine, safety};
 use ringwork_cluster::backup::PAGE_BYTES_MAX;
 use ringwork_cluster::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
 };
+use ringwork_cluster::operator::safety::Safety;
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_http::front::openapi::{Api, Described, number, text};
@@ -32,6 +33,12 @@ fn monitoring(api: &mut Api) {
     api.route("GET /health/live", "Whether the process runs").public().answers::<health::Live>(200);
     let ready = api.route("GET /health/ready", "Whether the node serves").public();
     ready.answers::<health::Readiness>(200).answers::<health::Readiness>(503);
+    let safe = api.route("GET /health/safe", "Whether it serves, and has caught up since its start").public();
+    safe.answers::<health::Readiness>(200).answers::<health::Readiness>(503);
+    api.route("GET /admin/safety", "Whether any one node may stop, and what is lost").answers::<Safety>(200);
+    api.route("POST /admin/accept-loss", "Serves keys again whose data is lost")
+        .answers::<safety::AcceptedLoss>(200);
+
     api.route("GET /metrics", "The metrics, for Prometheus").answers_with(200, Some("text/plain"));
     api.route("GET /admin/status", "This node").answers::<health::NodeStatus>(200);
     api.route("GET /admin/overview", "All members with their load, disk and memory")

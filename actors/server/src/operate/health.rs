@@ -3,6 +3,7 @@
 use super::disk::DiskState;
 use actix_web::{HttpResponse, web};
 use ringwork_cluster::cluster::administration::MemberStatus;
+use ringwork_cluster::operator::safety;
 use ringwork_http::front::AppState;
 use ringwork_replication::Replication;
 use ringwork_runtime::node::ServiceCensus;
@@ -20,7 +21,7 @@ pub(super) struct Live {
 pub(super) struct Readiness {
     ready: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    why: Option<&'static str>,
+    why: Option<String>,
     /// Each seed's reply, or the reason why it has not replied.
     #[serde(skip_serializing_if = "Option::is_none")]
     seeds: Option<serde_json::Value>,
@@ -36,6 +37,9 @@ pub(super) struct NodeStatus {
     boot: u32,
     ready: bool,
     settled: bool,
+    /// Lost data, or a raise of the number of copies. Absent if there is neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unsettled_by: Option<String>,
     stopping: bool,
     clock_offset_ms: Option<i64>,
     uptime_ms: u64,
@@ -101,8 +105,19 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
         };
         let seeds = state.core.founding.waits_for();
         let seeds = (state.core.is_outside() && !seeds.is_empty()).then(|| serde_json::json!(*seeds));
-        HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why: Some(why), seeds })
+        HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why: Some(why.to_owned()), seeds })
     }
+}
+
+/// The readiness probe for an orchestrator that stops the next node when this one passes.
+pub(super) async fn safe(state: web::Data<AppState>) -> HttpResponse {
+    if state.is_ready()
+        && let Some(why) = safety::obstacle_since_start(&state.core).await
+    {
+        let why = Some(format!("catching up: {why}"));
+        return HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why, seeds: None });
+    }
+    ready(state).await
 }
 
 /// Describes the node's security mode in one sentence.
@@ -140,6 +155,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         boot: core.boot.0,
         ready: state.is_ready(),
         settled: cluster.settled,
+        unsettled_by: safety::unsettled_by(core),
         stopping: core.is_stopping(),
         clock_offset_ms: core.clock_offset_ms(),
         uptime_ms: core.clock.moment().as_millis() as u64,

@@ -46,6 +46,15 @@ fn add_cluster(state: &AppState, metrics: &mut Metrics) {
     metrics.gauge("ready", "Whether the node serves requests.").set(state.is_ready());
     metrics.gauge("settled", "Whether no partition has yet to move.").set(cluster.settled);
 
+    let joining = cluster.members.iter().filter(|member| member.status == "joining").count();
+    metrics.gauge("members_joining", "Nodes that wait for a commit, and hold no data yet.").set(joining);
+
+    let lost: usize = state.core.record().current().lost.values().map(|ranges| ranges.len()).sum();
+    metrics
+        .gauge("partitions_lost", "Partitions whose data is lost on all replicas, counted for each module.")
+        .set(lost);
+    metrics.gauge("copies", "The number of copies that each key has.").set(state.core.copies());
+
     let mut members = metrics.gauge("members", "Members by the `state` in which this node sees them.");
     for (word, seen) in
         [("up", Availability::Up), ("suspect", Availability::Suspect), ("down", Availability::Down)]

@@ -4,6 +4,7 @@
 use super::backup::last::LastBackup;
 use super::disk::DiskState;
 use super::metrics::certificate_expires_s;
+use crate::settings::shared::SharedValue;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::{OptionFuture, join, join_all};
 use ringwork_cluster::cluster::administration::{ClusterStatus, TransferStatus};
@@ -108,6 +109,8 @@ pub struct Report {
     pub transfers_waiting: usize,
     /// Whether transfers are paused on this node.
     pub transfers_paused: bool,
+    /// The settings that all members should have alike.
+    pub shared_settings: Vec<SharedValue>,
 }
 
 /// The store of a node, and its disk.
@@ -164,6 +167,7 @@ fn report(state: &AppState) -> Report {
         transfers: handoff.running,
         transfers_waiting: handoff.waiting.len(),
         transfers_paused: handoff.paused,
+        shared_settings: state.module::<Vec<SharedValue>>().cloned().unwrap_or_default(),
     }
 }
 
@@ -197,7 +201,7 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
 
     changes::answer(Ok(Overview {
         cluster: state.administration.cluster_status(),
-        replicas: core.quorum.n_val,
+        replicas: core.copies(),
         now_ms: core.clock.wall_ms(),
         last_backup: LastBackup::of(&core.metadata.current()),
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),

@@ -1,5 +1,6 @@
 //! Sets up a node's visitors, and keeps the keys of their identity provider current.
 
+use crate::command::outgoing::install_crypto_provider;
 use crate::command::source;
 use crate::settings::visitors::{VisitorSettings, check_url};
 use crate::settings::{Engine, Settings};
@@ -119,6 +120,7 @@ impl Source {
             None => {
                 let encryption =
                     certificates::for_client_that_trusts(rustls_native_certs::load_native_certs().certs);
+                install_crypto_provider();
                 let connector =
                     awc::Connector::new().rustls_0_23(encryption.map_err(|error| error.to_string())?);
                 let agent = ("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION")));

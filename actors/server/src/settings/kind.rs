@@ -4,6 +4,7 @@ use super::endpoint::{is_endpoint, is_origin};
 use super::problem::quoted;
 use super::values::{QuorumSetting, Rate, RetentionAge, Size, Span};
 use config::ValueKind;
+use ringwork_platform::files::is_url;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
@@ -266,8 +267,8 @@ impl fmt::Display for Kind {
                 "up to {LOCATION_CHARACTERS_MAX} characters without control characters, not beginning or \
                  ending with a space; or nothing"
             ),
-            Self::Path => f.write_str("a path that is not empty, as a string"),
-            Self::OptionalPath => f.write_str("a path, as a string; or nothing"),
+            Self::Path => f.write_str("a path that is not empty and not a URL, as a string"),
+            Self::OptionalPath => f.write_str("a path that is not a URL, as a string; or nothing"),
             Self::Address => f.write_str("an IP address and a port, such as 127.0.0.1:8098 or [::1]:8098"),
             Self::OptionalAddress => f.write_str("an IP address and a port, such as 127.0.0.1:8097; or nothing"),
             Self::Endpoint => f.write_str(
@@ -331,7 +332,7 @@ fn is_location(location: &str) -> bool {
 }
 
 fn is_path(path: &str) -> bool {
-    !path.trim().is_empty() && path.len() <= PATH_BYTES_MAX && !path.contains('\0')
+    !path.trim().is_empty() && path.len() <= PATH_BYTES_MAX && !path.contains('\0') && !is_url(path.as_ref())
 }
 
 fn is_log_filter(filter: &str) -> bool {

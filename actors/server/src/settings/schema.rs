@@ -182,7 +182,8 @@ section! {
     QuorumSettings at "quorum" {
         /// The number of vnodes that store each item, on distinct nodes if there are enough; a single node
         /// stores all replicas. 1 means no redundancy; each further replica costs disk space and time. At
-        /// most `cluster.ring_size`.
+        /// most `cluster.ring_size`. It belongs to the cluster: a higher value takes effect when all members have
+/// it, and a lower one is refused.
         n_val: usize = limits::N_VAL_DEFAULT, Kind::Count { min: 1, max: limits::N_VAL_MAX as u64 };
         /// How many replicas a read waits for: a number up to `quorum.n_val`, or `one`, `quorum` (more than
         /// half) or `all`. If `quorum.r` plus `quorum.w` exceeds `quorum.n_val`, a read sees the latest write

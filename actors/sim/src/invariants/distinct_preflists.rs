@@ -27,7 +27,7 @@ impl Invariant for DistinctPreflists {
                 (0..size).filter_map(|at| view.ownership(Partition(at))).map(|held| held.holder).collect();
             for key in 0..world.plan().keys {
                 let hash = KeyHash::of(service, format!("key{key}").as_bytes());
-                let list = view.preflist(service, &hash, core.quorum.n_val);
+                let list = view.preflist(service, &hash, core.copies());
                 let used = |node: NodeId| list.iter().filter(|entry| entry.node == node).count();
                 let twice = list.iter().any(|entry| entry.role == Role::Fallback && used(entry.node) > 1);
                 let free =

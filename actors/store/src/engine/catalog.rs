@@ -4,11 +4,14 @@
 //! has the whole list. A keyspace gets its tree of the engine in `keyspaces/NUMBER` when it is first flushed.
 
 use super::disk::DiskOptions;
+use super::format::{self, Salt};
+use super::journal::number_in;
+use super::unlisted;
 use super::verify::{self, Fault, TableFile};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PartitioningPolicy;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, InternalValue, SeqNo};
-use ringwork_core::module::store::KeyspaceId;
+use ringwork_core::module::store::{KeyspaceId, StoreError};
 use ringwork_platform::open_files;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -33,7 +36,9 @@ const FLUSHED_TABLES_MAX: u8 = 10;
 /// The keyspace number of the names.
 pub(super) const NAMES: u64 = 0;
 /// A copy of the name in the directory of a tree, in case the journals are lost.
-const NAME_FILE: &str = "name";
+pub(super) const NAME_FILE: &str = "name";
+/// Has the salt of the store and the number of the keyspace, so that a directory in another's place is noticed.
+const OWNER_FILE: &str = "owner";
 
 /// What the directory of a keyspace must have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -165,7 +170,7 @@ impl Catalog {
     pub(super) fn numbers(&self) -> std::io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in self.directory.read_dir()? {
-            let number = entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok());
+            let number = entry?.file_name().to_str().and_then(number_in);
             numbers.extend(number.filter(|number| *number != NAMES));
         }
         Ok(numbers)
@@ -174,16 +179,23 @@ impl Catalog {
     /// Opens a tree that exists. On some kinds of damage the engine panics.
     pub(super) fn open(&self, number: u64) -> Result<Arc<DiskTree>, Fault> {
         let path = self.path(number);
-        verify::check_structure(&path)?;
+        let failed = |error| Fault::Other(StoreError::Broken(format!("{}: {error}", path.display())));
+        // A start may have been interrupted while files were hidden.
+        unlisted::restore(&path).map_err(failed)?;
+        let layout = verify::checked_layout(&path)?;
+
+        unlisted::hide(&path, &layout).map_err(failed)?;
         let opened = catch_unwind(AssertUnwindSafe(|| self.open_or_create(number)));
+        unlisted::restore(&path).map_err(failed)?;
+
         opened.unwrap_or(Err(lsm_tree::Error::Unrecoverable)).map_err(|error| {
             verify::find_damaged_table(&path).unwrap_or_else(|| Fault::of_engine(&path, &error))
         })
     }
 
-    pub(super) fn create(&self, number: u64, name: &str) -> lsm_tree::Result<Arc<DiskTree>> {
+    pub(super) fn create(&self, number: u64, name: &str, salt: Salt) -> lsm_tree::Result<Arc<DiskTree>> {
         let tree = self.open_or_create(number)?;
-        self.copy_name(number, name)?;
+        self.label(number, name, salt)?;
         File::open(&self.directory)?.sync_all()?;
         Ok(tree)
     }
@@ -205,12 +217,23 @@ impl Catalog {
         Ok(Arc::new(DiskTree { tree, is_removed: AtomicBool::new(false), _lock: self.lock.clone() }))
     }
 
-    /// It is not synced, because each start writes it again if it differs.
-    pub(super) fn copy_name(&self, number: u64, name: &str) -> std::io::Result<()> {
-        if self.copied_name(number).as_deref() == Some(name) {
-            return Ok(());
+    /// Writes the name and the owner. They are not synced, because each start writes them again if they differ.
+    pub(super) fn label(&self, number: u64, name: &str, salt: Salt) -> std::io::Result<()> {
+        if self.owner(number) != Some((salt, number)) {
+            let owner = format::line(&format!("{:016x} {number}", u64::from_be_bytes(salt)));
+            fs::write(self.path(number).join(OWNER_FILE), owner)?;
         }
-        fs::write(self.path(number).join(NAME_FILE), name)
+        if self.copied_name(number).as_deref() != Some(name) {
+            fs::write(self.path(number).join(NAME_FILE), name)?;
+        }
+        Ok(())
+    }
+
+    /// The store and the keyspace for which a directory was made. Earlier releases have not recorded that.
+    pub(super) fn owner(&self, number: u64) -> Option<(Salt, u64)> {
+        let content = fs::read_to_string(self.path(number).join(OWNER_FILE)).ok()?;
+        let (salt, number) = format::text_of(&content)?.split_once(' ')?;
+        Some((u64::from_str_radix(salt, 16).ok()?.to_be_bytes(), number.parse().ok()?))
     }
 
     pub(super) fn copied_name(&self, number: u64) -> Option<String> {

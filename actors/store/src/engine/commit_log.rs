@@ -199,6 +199,12 @@ pub(super) struct Found<'a> {
 }
 
 impl Found<'_> {
+    /// The salt of the store that has written it; `None` in a record of an earlier release.
+    pub(super) fn salt(&self) -> Option<Salt> {
+        let key = self.entries.get(SALT_OFFSET - HEAD_BYTES - 8..).filter(|_| self.entries[0] == SYNCED)?;
+        key.first_chunk().copied()
+    }
+
     /// The last sequence number that was synced when it was written; 0 in a record of an earlier release.
     pub(super) fn synced(&self) -> u64 {
         let value = self.entries.get(SALT_OFFSET - HEAD_BYTES..).filter(|_| self.entries[0] == SYNCED);
@@ -277,6 +283,15 @@ impl<R: Read + Seek> Records<R> {
             start += (READ_BYTES - salt.len()) as u64;
         }
     }
+}
+
+/// The sequence number and the salt of a journal's first record, if that can be read.
+pub(super) fn first_record(path: &Path) -> Option<(u64, Salt)> {
+    let file = File::open(path).ok()?;
+    let file_bytes = file.metadata().ok()?.len();
+    let mut records = Records { source: BufReader::new(file), file_bytes, body: Vec::new() };
+    let found = records.read_at(0).ok()??;
+    Some((found.sequence, found.salt()?))
 }
 
 /// Visits all records of a journal that can be read. Without the salt it stops at the first that cannot. Returns

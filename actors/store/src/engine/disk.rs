@@ -88,8 +88,19 @@ impl DiskStore {
     ) -> Result<Self, E> {
         let directory = &options.directory;
         let (format, lock) = prepare(directory, expected)?;
-        let (mut recovery, survey) = Recovery::read(options, lock, format, expected)?;
-        let is_verified = recovery.verify_tables(verified_bytes_max)?;
+        // Each further reading leaves out at least one more tree.
+        let mut misleading = BTreeMap::new();
+        let (recovery, survey, is_verified) = loop {
+            let lock = lock.try_clone().map_err(|error| store_error(directory, "opening", &error.into()))?;
+            let (mut recovery, survey) = Recovery::read(options, lock, format, expected, &misleading)?;
+            let is_verified = recovery.verify_tables(verified_bytes_max)?;
+
+            let found = recovery.misleading();
+            if found.is_empty() {
+                break (recovery, survey, is_verified);
+            }
+            misleading.extend(found);
+        };
 
         let findings = Findings { lost_commits: survey.loss.clone(), damaged: recovery.damaged() };
         accept(&findings)?;
@@ -126,6 +137,13 @@ impl DiskStore {
     pub(super) fn flush(&self, keyspace: &KeyspaceId) {
         self.writer.flush(&self.writer.keyspace(&keyspace.to_string()).unwrap()).unwrap();
     }
+}
+
+/// Whether a directory has any part of a store. A volume that is mounted there may have other files, such as
+/// `lost+found`.
+pub fn has_store(directory: &Path) -> bool {
+    ["version", "keyspaces"].iter().any(|name| directory.join(name).exists())
+        || !super::rescue::journals(directory).is_empty()
 }
 
 /// Takes the lock of the store, and converts a database of fjall.

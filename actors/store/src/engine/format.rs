@@ -28,8 +28,13 @@ pub(super) enum Format {
 }
 
 /// The checksum keeps damage from passing for another version.
-fn line(text: &str) -> String {
+pub(super) fn line(text: &str) -> String {
     format!("{text} {:08x}\n", crc32fast::hash(text.as_bytes()))
+}
+
+/// The text of such a line, if its checksum is right.
+pub(super) fn text_of(content: &str) -> Option<&str> {
+    content.rsplit_once(' ').map(|(text, _)| text).filter(|text| line(text) == content)
 }
 
 impl Format {
@@ -49,8 +54,7 @@ impl Format {
             _ => {}
         }
 
-        let content = std::str::from_utf8(content).ok()?;
-        let (text, _) = content.rsplit_once(' ').filter(|(text, _)| line(text) == content)?;
+        let text = text_of(std::str::from_utf8(content).ok()?)?;
         let mut words = text.strip_prefix(PREFIX)?.split_whitespace();
         if words.next()?.parse::<u32>().ok()? > VERSION {
             return Some(Self::Later);

@@ -53,7 +53,7 @@ pub(super) fn numbered_files(directory: &Path, extension: &str) -> io::Result<Ve
     for entry in directory.read_dir()? {
         let path = entry?.path();
         let stem = path.file_stem().filter(|_| path.extension().is_some_and(|found| found == extension));
-        if let Some(number) = stem.and_then(|stem| stem.to_str()?.parse().ok()) {
+        if let Some(number) = stem.and_then(|stem| number_in(stem.to_str()?)).filter(|_| !path.is_dir()) {
             numbered.push((number, path));
         }
     }
@@ -147,4 +147,9 @@ impl<R: BufRead> Batches<R> {
         }
         Ok(())
     }
+}
+
+/// The number in a name that the store has made. Names such as `007` are of other programs.
+pub(super) fn number_in(name: &str) -> Option<u64> {
+    name.parse().ok().filter(|number: &u64| number.to_string() == name)
 }

@@ -6,6 +6,7 @@
 
 use super::buffer::{Buffer, Row};
 use super::catalog::{Catalog, DiskTree, Name, Needed, TABLE_BYTES};
+use super::format::Salt;
 use super::verify::{Fault, Source, TableFile};
 use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
@@ -69,7 +70,7 @@ impl Health {
         self.note_damage(cause);
     }
 
-    /// Whether the start has kept its files already, and it has no others.
+    /// Whether the start has kept its damaged files already.
     pub(super) fn has_lost_tables(&self) -> bool {
         self.has_lost_tables
     }
@@ -357,8 +358,8 @@ impl DiskKeyspace {
 
     /// Writes the frozen buffer to a table. Its rows get the number of the last commit before it was frozen, so a start
     /// knows which commits the keyspace has.
-    pub(super) fn write_table(&self, catalog: &Catalog, sequence: u64) -> lsm_tree::Result<()> {
-        let create = || catalog.create(self.number.load(Ordering::Relaxed), &self.name);
+    pub(super) fn write_table(&self, catalog: &Catalog, salt: Salt, sequence: u64) -> lsm_tree::Result<()> {
+        let create = || catalog.create(self.number.load(Ordering::Relaxed), &self.name, salt);
         let tree = self.tree().map_or_else(create, Ok)?;
 
         let frozen = locked(&self.state).layers.flushing.clone();
@@ -425,9 +426,9 @@ impl DiskKeyspace {
     }
 
     /// Goes on with the salvaged tables. The caller holds the old tree, and the lock of commits.
-    pub(super) fn replace_tree(&self, number: u64, tree: Arc<DiskTree>) {
+    pub(super) fn replace_tree(&self, number: u64, tree: Arc<DiskTree>, health: Arc<Health>) {
         let _alone = locked(&self.tables_lock);
-        let tables = Tables::current(Some(tree), Health::new(&self.signals, false));
+        let tables = Tables::current(Some(tree), health);
         locked(&self.state).layers.tables = tables;
         self.number.store(number, Ordering::Relaxed);
     }

@@ -5,13 +5,14 @@ use super::buffer::Buffer;
 use super::catalog::{Catalog, DiskTree, NAMES, Name, Needed};
 use super::commit_log::{self, Found, Journal};
 use super::disk::{DiskOptions, way_out};
-use super::format::{self, Format};
-use super::kept;
+use super::format::{self, Format, Salt};
+use super::journal::numbered_files;
 use super::keyspace::{DiskKeyspace, Health, Signals};
 use super::pace::Pace;
 use super::replay::{self, Expectation, Survey};
-use super::verify::{Fault, Source};
+use super::verify::{Fault, Layout, Source};
 use super::writer::{Opened, Writer};
+use super::{kept, salvage, unlisted};
 use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{KeyspaceId, StoreError};
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+const FOREIGN: &str = "is damaged: it has the files of another keyspace or store";
 
 /// What a start finds under the number of one keyspace.
 #[derive(Default)]
@@ -34,11 +37,23 @@ struct Trace {
     lost: Option<String>,
     /// Why some of its rows cannot be read.
     damage: Option<String>,
+    /// Its directory is that of another keyspace.
+    is_foreign: bool,
+    /// The engine has opened its tree, and has been misled by files that belong elsewhere.
+    is_misleading: bool,
+}
+
+/// What an earlier reading has found out about a tree that the engine must not open.
+pub(super) struct Misleading {
+    cause: String,
+    is_foreign: bool,
 }
 
 pub(super) struct Recovery {
     store: PathBuf,
     format: Format,
+    /// `None` if no file tells it.
+    salt: Option<Salt>,
     catalog: Catalog,
     names: BTreeMap<u64, Name>,
     traces: BTreeMap<u64, Trace>,
@@ -59,17 +74,29 @@ impl Recovery {
         lock: File,
         format: Format,
         expected: bool,
+        misleading: &BTreeMap<u64, Misleading>,
     ) -> Result<(Self, Survey), StoreError> {
         let store = options.directory.clone();
         let (names, traces, pace) = Default::default();
         let catalog = Catalog::new(options, lock);
-        let mut recovery =
-            Self { store, format, catalog, names, traces, pace, free_number: 1, has_unknown_record: false };
+        let mut recovery = Self {
+            store,
+            format,
+            salt: format.salt(),
+            catalog,
+            names,
+            traces,
+            pace,
+            free_number: 1,
+            has_unknown_record: false,
+        };
 
         if format == Format::Second {
             recovery.names = recovery.catalog.earlier_names().map_err(|fault| recovery.refusal(fault))?;
         }
-        recovery.open_trees()?;
+        recovery.find_salt().map_err(broken(&options.directory))?;
+        let format = recovery.format;
+        recovery.open_trees(misleading)?;
 
         let store = recovery.store.clone();
         let expectation = Expectation {
@@ -110,13 +137,55 @@ impl Recovery {
         self.traces.entry(number).or_insert_with(|| Trace { slot, ..Trace::default() })
     }
 
-    fn open_trees(&mut self) -> Result<(), StoreError> {
+    /// The file `version` has the salt. If the journals and the trees agree on another one, that file is wrong.
+    fn find_salt(&mut self) -> io::Result<()> {
+        let journals = numbered_files(&self.store, commit_log::EXTENSION)?;
+        let of_journals =
+            Vec::from_iter(journals.iter().filter_map(|(_, path)| Some(commit_log::first_record(path)?.1)));
+        if self.salt.is_some_and(|salt| of_journals.contains(&salt)) {
+            return Ok(());
+        }
+
+        let owners = self.catalog.numbers()?.into_iter().filter_map(|number| self.catalog.owner(number));
+        let of_trees = Vec::from_iter(owners.map(|(salt, _)| salt));
+        let agreed = of_journals.iter().find(|salt| of_trees.contains(salt));
+        if agreed.is_some() && self.salt.take_if(|salt| !of_trees.contains(salt)).is_some() {
+            self.format = Format::Damaged;
+        }
+
+        self.salt = self.salt.or(agreed.or(of_trees.first()).or(of_journals.last()).copied());
+        Ok(())
+    }
+
+    /// The trees whose files have misled the replay about the commits that they have. It must be repeated without them.
+    pub(super) fn misleading(&self) -> BTreeMap<u64, Misleading> {
+        let of = |(number, trace): (&u64, &Trace)| {
+            let cause = trace.lost.clone().filter(|_| trace.is_misleading)?;
+            Some((*number, Misleading { cause, is_foreign: trace.is_foreign }))
+        };
+        self.traces.iter().filter_map(of).collect()
+    }
+
+    fn open_trees(&mut self, misleading: &BTreeMap<u64, Misleading>) -> Result<(), StoreError> {
         let mut numbers = self.catalog.numbers().map_err(broken(&self.catalog.directory))?;
         numbers.sort_unstable();
 
         for number in numbers {
-            let opened = self.catalog.open(number);
+            let has_other_owner = self
+                .catalog
+                .owner(number)
+                .is_some_and(|(salt, own)| Some(salt) != self.salt || own != number);
+            let known = misleading.get(&number);
+            let opened = match known {
+                Some(known) => Err(Fault::Damaged(known.cause.clone())),
+                None if has_other_owner => {
+                    Err(Fault::Damaged(format!("{} {FOREIGN}", self.catalog.path(number).display())))
+                }
+                None => self.catalog.open(number),
+            };
+
             let trace = self.trace(number);
+            trace.is_foreign = has_other_owner || known.is_some_and(|known| known.is_foreign);
             trace.has_directory = true;
             match opened {
                 Ok(tree) => {
@@ -170,7 +239,7 @@ impl Recovery {
 
     /// After a loss of commits, the copy of a name counts, too. Of two keyspaces with one name, the later one stays.
     fn find_lost_names(&mut self) {
-        for (number, _) in self.traces.iter().filter(|(_, trace)| trace.has_directory) {
+        for (number, _) in self.traces.iter().filter(|(_, trace)| trace.has_directory && !trace.is_foreign) {
             let text = self.catalog.copied_name(*number).filter(|text| KeyspaceId::parse(text).is_some());
             if let Some(text) = text {
                 self.names.entry(*number).or_insert(Name { text, needed: Needed::Version(0) });
@@ -186,11 +255,20 @@ impl Recovery {
     fn compare_names(&mut self, has_lost_commits: bool) {
         for (number, name) in self.names.clone() {
             let path = self.catalog.path(number);
+            // In a directory of an earlier release, only the copy of the name says whose it is.
+            let copied_name =
+                self.catalog.copied_name(number).filter(|_| self.catalog.owner(number).is_none());
+            let has_other_name =
+                copied_name.is_some_and(|text| text != name.text && KeyspaceId::parse(&text).is_some());
+
             let trace = self.trace(number);
+            trace.is_foreign |= has_other_name;
+            trace.is_misleading = has_other_name && trace.tree.is_some();
             let version = trace.tree.as_ref().map(|tree| tree.tree.current_version().id());
 
             let lost = match (name.needed, version) {
                 (Needed::Lost, _) => Some("is damaged, as an earlier run has found"),
+                (_, Some(_)) if has_other_name => Some(FOREIGN),
                 (Needed::Version(needed), Some(found)) => {
                     (found < needed).then_some("is damaged: it has an older list of tables than it had")
                 }
@@ -204,19 +282,22 @@ impl Recovery {
         }
     }
 
-    /// Reads the node's own tables, and of the others the smallest, up to `bytes_max`. Returns whether that were all.
+    /// Reads the node's own tables, and others up to `bytes_max`: first those that another program has touched, and then
+    /// the smallest. Returns whether that were all.
     pub(super) fn verify_tables(&mut self, bytes_max: u64) -> Result<bool, StoreError> {
         let node = KeyspaceId::Node.to_string();
         let mut tables = Vec::new();
         for (number, name) in &self.names {
             let tree = self.traces[number].tree.iter().filter(|_| self.traces[number].lost.is_none());
-            tables
-                .extend(tree.flat_map(|tree| tree.files()).map(|table| (name.text != node, table, *number)));
+            tables.extend(
+                tree.flat_map(|tree| tree.files())
+                    .map(|table| (name.text != node, !table.was_touched(), table, *number)),
+            );
         }
         tables.sort();
 
         let mut bytes = 0u64;
-        for (may_wait, table, number) in tables {
+        for (may_wait, _, table, number) in tables {
             bytes = bytes.saturating_add(table.bytes);
             if may_wait && bytes > bytes_max {
                 return Ok(false);
@@ -224,8 +305,9 @@ impl Recovery {
             match table.check(Source::Cache, &mut |_| true) {
                 Ok(()) => {}
                 Err(Fault::Damaged(cause)) => {
-                    let Trace { tree, lost, damage, .. } = self.trace(number);
+                    let Trace { tree, lost, damage, is_misleading, .. } = self.trace(number);
                     let is_misled = tree.as_ref().is_some_and(|tree| tree.is_misled_by(&table));
+                    *is_misleading |= is_misled;
                     if is_misled { lost } else { damage }.get_or_insert(cause);
                 }
                 Err(Fault::Other(error)) => return Err(error),
@@ -254,8 +336,9 @@ impl Recovery {
 
     pub(super) fn finish(mut self, survey: Survey) -> Result<Writer, StoreError> {
         let store = self.store.clone();
-        let salt = self.format.salt().map_or_else(format::new_salt, Ok).map_err(broken(&store))?;
+        let salt = self.salt.map_or_else(format::new_salt, Ok).map_err(broken(&store))?;
         // This comes first: the steps below remove the damaged files.
+        let remains = self.remains();
         let unused = self.keep_damaged_files(&survey).map_err(broken(&store))?;
         let (oldest_journal, journal) = self.continue_journal(&survey).map_err(broken(&store))?;
 
@@ -270,7 +353,8 @@ impl Recovery {
                 continue;
             };
             if tree.is_some() {
-                catalog.copy_name(number, &name.text).map_err(broken(&store))?;
+                catalog.label(number, &name.text, salt).map_err(broken(&store))?;
+                unlisted::remove_leftovers(&catalog.path(number)).map_err(broken(&store))?;
             }
 
             let health = Health::new(&signals, lost.is_some());
@@ -291,6 +375,11 @@ impl Recovery {
 
         // The names and rows must be on disk in the newest journal before the older ones are removed.
         writer.sync()?;
+        for (name, folder, layout) in remains {
+            let Some(keyspace) = writer.keyspace(&name) else { continue };
+            let mut rows = salvage::readable_rows_in(&folder, layout);
+            writer.replace_tables(&keyspace, &mut rows, keyspace.health())?;
+        }
         writer.remove_flushed_journals()?;
 
         // From here on the journals say all that these files did.
@@ -300,17 +389,35 @@ impl Recovery {
             }
             survey.obsolete.iter().try_for_each(fs::remove_file)?;
             let earlier_names = Some(writer.catalog.path(NAMES)).filter(|path| path.exists());
-            unused.into_iter().chain(earlier_names).try_for_each(fs::remove_dir_all)?;
+            let remove =
+                |path: PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+            unused.into_iter().chain(earlier_names).try_for_each(remove)?;
             File::open(&writer.catalog.directory)?.sync_all()
         };
         clean_up().map_err(broken(&store))?;
         Ok(writer)
     }
 
+    /// The keyspaces that have lost tables and may have intact ones, each with its directory and its list of tables.
+    fn remains(&self) -> Vec<(String, PathBuf, Layout)> {
+        let of = |(number, name): (&u64, &Name)| {
+            let trace = &self.traces[number];
+            let folder = self.catalog.path(*number);
+            let layout =
+                (trace.lost.is_some() && !trace.is_foreign).then(|| Layout::of_damaged(&folder))??;
+
+            // The tables of an older list have values that were replaced or removed since.
+            let is_old = matches!(name.needed, Needed::Version(needed) if layout.version < needed);
+            (!is_old).then(|| (name.text.clone(), folder, layout))
+        };
+        self.names.iter().filter_map(of).collect()
+    }
+
     /// Returns the directories that are no longer used.
     fn keep_damaged_files(&mut self, survey: &Survey) -> io::Result<Vec<PathBuf>> {
         let mut unused = Vec::new();
         let mut nameless = Vec::new();
+        let has_lost_tables = self.names.keys().any(|number| self.traces[number].lost.is_some());
         for (number, trace) in self.traces.iter_mut().filter(|(_, trace)| trace.has_directory) {
             let path = self.catalog.path(*number);
             match (self.names.get(number), &trace.lost) {
@@ -319,6 +426,7 @@ impl Recovery {
                     _ = kept::keep(&self.store, &name.text, cause, std::slice::from_ref(&path))?
                 }
                 (None, _) => nameless.push(path.clone()),
+                (Some(_), None) if trace.is_foreign => nameless.push(path.clone()),
                 (Some(_), None) => {}
             }
             trace.tree = None;
@@ -333,6 +441,9 @@ impl Recovery {
         if let Some(cause) = &survey.loss {
             nameless.extend(survey.journals.iter().map(|journal| journal.path.clone()));
             kept::keep(&self.store, "journals", cause, &nameless)?;
+        } else if has_lost_tables && !nameless.is_empty() {
+            let cause = "no keyspace has these directories; one that is missing may have been renamed";
+            kept::keep(&self.store, "keyspaces", cause, &nameless)?;
         }
         if self.format == Format::Damaged {
             let path = self.store.join("version");

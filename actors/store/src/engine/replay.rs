@@ -29,6 +29,8 @@ pub(super) struct Extent {
     pub(super) synced_bytes: u64,
     /// Anything other than zeros follows.
     pub(super) is_torn: bool,
+    /// Another store has written it, so none of its records is used.
+    is_foreign: bool,
 }
 
 pub(super) struct Survey {
@@ -55,6 +57,29 @@ fn read(path: &Path, format: Format, visit: &mut dyn FnMut(Found<'_>)) -> Result
         .map_err(io_error(path))
 }
 
+/// The numbers of the journals that another store has written. Earlier releases took a new salt after damage to the
+/// file `version`, so a journal with another salt is this store's own if its records lead up to one that is.
+fn foreign_journals(files: &[(u64, PathBuf)], format: Format) -> Result<Vec<u64>, FileError> {
+    let mut foreign = Vec::new();
+    let Some(own_salt) = format.salt() else { return Ok(foreign) };
+
+    let mut next_sequence = None;
+    for (number, path) in files.iter().rev() {
+        let Some((first_sequence, salt)) = commit_log::first_record(path) else { continue };
+        let mut is_own = salt == own_salt;
+        if !is_own {
+            read(path, format, &mut |found| {
+                is_own =
+                    found.salt() == Some(own_salt) || next_sequence == Some(found.sequence.saturating_add(1));
+            })?;
+        }
+
+        next_sequence = is_own.then_some(first_sequence);
+        foreign.extend((!is_own).then_some(*number));
+    }
+    Ok(foreign)
+}
+
 /// Calls `apply` with the records up to the first one that is missing, each with the number of its journal.
 pub(super) fn survey(
     store: &Path,
@@ -74,8 +99,16 @@ pub(super) fn survey(
 
     let mut journals: Vec<Extent> = Vec::new();
     let mut has_begun = false;
+    let foreign = foreign_journals(&files, expectation.format)?;
     for (number, path) in files {
-        let mut extent = Extent { number, path: path.clone(), bytes: 0, synced_bytes: 0, is_torn: false };
+        let is_foreign = foreign.contains(&number);
+        let mut extent =
+            Extent { number, path: path.clone(), bytes: 0, synced_bytes: 0, is_torn: false, is_foreign };
+        if is_foreign {
+            journals.push(extent);
+            continue;
+        }
+
         let follows_empty_ones = !expectation.has_records
             && journals.len() as u64 == number - oldest
             && journals.iter().all(|earlier| !earlier.is_torn);
@@ -114,6 +147,9 @@ pub(super) fn survey(
 
     let loss = continuity.loss(expectation.may_have_lost_power);
     let loss = loss.map(|what| format!("{}: {what}", suspect(store, oldest, &journals)));
+    // It may have replaced the newest journal, whose loss nothing else would show.
+    let misplaced = foreign.first().map(|number| path_of(store, *number));
+    let loss = misplaced.map(|path| format!("{} belongs to another store", path.display())).or(loss);
     Ok(Survey { oldest, is_oldest_noted: noted.is_some(), journals, obsolete, last_sequence, loss })
 }
 
@@ -142,6 +178,7 @@ impl Survey {
         apply: &mut dyn FnMut(u64, Found<'_>),
     ) -> Result<(), FileError> {
         for journal in self.journals.iter().filter(|journal| journal.is_torn) {
+            debug_assert!(!journal.is_foreign, "the journal of another store is never read");
             read(&journal.path, format, &mut |found| {
                 if found.range.start >= journal.bytes {
                     apply(journal.number, found);

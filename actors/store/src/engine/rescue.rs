@@ -236,7 +236,7 @@ pub(crate) fn journals(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Journals are preallocated and contain mostly zeros, which become holes in the copy.
-fn copy_sparse(from: &Path, to: &Path) -> Result<(), FileError> {
+pub(super) fn copy_sparse(from: &Path, to: &Path) -> Result<(), FileError> {
     let mut source = commit_log::PastBadPages(File::open(from).map_err(io_error(from))?);
     let mut target = File::create(to).map_err(io_error(to))?;
     let mut buffer = vec![0; CHUNK_BYTES];

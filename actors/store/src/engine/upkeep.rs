@@ -107,6 +107,9 @@ impl Upkeep {
             (Ok(_), Err(_)) => false,
         };
         if !is_gone {
+            if writer.vanished_journal().is_some() {
+                self.wake.iter().for_each(|wake| _ = wake.try_send(()));
+            }
             return Ok(());
         }
         writer
@@ -115,15 +118,8 @@ impl Upkeep {
 
     /// Flushes all buffers, so that the next start does not read their rows into memory again.
     pub(super) fn flush_before_closing(&self) {
-        let writer = &self.shared.writer;
-        let flush_all = || {
-            writer.begin_journal()?;
-            flush_each(&writer.keyspaces(), |keyspace| writer.flush(keyspace))?;
-            writer.remove_flushed_journals()
-        };
-        if self.shared.holds_much()
-            && let Err(error) = flush_all()
-        {
+        let flush = |()| if self.shared.holds_much() { self.shared.flush_all() } else { Ok(()) };
+        if let Err(error) = self.shared.replace_vanished_journal().and_then(flush) {
             tracing::warn!(%error, "cannot flush the store; the next start reads its journals");
         }
     }
@@ -160,6 +156,26 @@ impl Drop for Upkeep {
 }
 
 impl Shared {
+    /// Moves all rows to tables, so that none of the present journals is needed.
+    fn flush_all(&self) -> Result<(), StoreError> {
+        self.writer.begin_journal()?;
+        flush_each(&self.writer.keyspaces(), |keyspace| self.writer.flush(keyspace))?;
+        self.writer.remove_flushed_journals()
+    }
+
+    /// The buffers still have all rows of such a journal, so nothing is lost if they are flushed before a crash.
+    fn replace_vanished_journal(&self) -> Result<(), StoreError> {
+        let Some(journal) = self.writer.vanished_journal() else { return Ok(()) };
+        self.flush_all()?;
+
+        let cause = format!(
+            "{} was removed or changed while the node ran; its rows were written again",
+            journal.display()
+        );
+        let kept = super::kept::keep(&self.directory, "journals", &cause, &[]);
+        kept.map(drop).map_err(|error| store_error(&self.directory, "recording damage", &error.into()))
+    }
+
     fn holds_much(&self) -> bool {
         let unflushed_bytes = self.writer.state().pace.total_bytes();
         unflushed_bytes.max(self.writer.journal_bytes()) >= FLUSHED_BYTES_MIN
@@ -226,6 +242,8 @@ impl Rounds {
     }
 
     fn round(&mut self) -> Result<(), StoreError> {
+        self.shared.replace_vanished_journal()?;
+
         self.number += 1;
         let writer = self.shared.writer.clone();
         let (asked, done) = locked(&self.shared.usage).compactions;
@@ -240,6 +258,7 @@ impl Rounds {
             if self.is_closing() {
                 return Ok(());
             }
+            self.shared.replace_vanished_journal()?;
             self.rewritten_in.insert(keyspace.slot, self.number);
 
             // The new tables exist beside the old ones for a moment, and a full disk would stop the node.

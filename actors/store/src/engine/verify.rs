@@ -3,11 +3,13 @@
 
 mod layout;
 
-use layout::{Layout, Unknown, has_end};
+use layout::Unknown;
+pub(super) use layout::{Layout, has_end};
 use ringwork_core::module::store::StoreError;
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -26,9 +28,13 @@ pub(super) enum Fault {
 
 /// Whether an error of a read is about the file, and not about a limit of the process or a permission.
 pub fn is_damage(error: &io::Error) -> bool {
-    // File systems report their own checksums and structures with the last two.
     const EUCLEAN: Errno = Errno::from_raw_os_error(117);
-    Errno::from_io_error(error).is_some_and(|errno| [Errno::IO, Errno::BADMSG, EUCLEAN].contains(&errno))
+    // A read that bypasses the cache gets the device's own errors: a medium error, or a failed integrity check.
+    let of_devices = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
+    let of_file_systems = [Errno::BADMSG, EUCLEAN, Errno::NOTDIR, Errno::ISDIR];
+
+    Errno::from_io_error(error)
+        .is_some_and(|errno| of_devices.contains(&errno) || of_file_systems.contains(&errno))
         || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
 }
 
@@ -60,19 +66,25 @@ impl Fault {
 
 /// Checks that the engine can safely open the tree in `folder`: its lists are whole, and each table has its index.
 pub(super) fn check_structure(folder: &Path) -> Result<(), Fault> {
+    checked_layout(folder).map(drop)
+}
+
+/// The same, and returns the list of tables.
+pub(super) fn checked_layout(folder: &Path) -> Result<Layout, Fault> {
     let layout = Layout::read(folder).map_err(|unknown| match unknown {
         Unknown::Damaged(path, what) => Fault::damaged(&path, &what),
         Unknown::Io(path, error) => Fault::of_read(&path, &error),
     })?;
 
-    layout.tables.keys().try_for_each(|number| {
+    layout.tables().try_for_each(|(number, _)| {
         let path = folder.join("tables").join(number.to_string());
         match has_end(&path) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Fault::damaged(&path, "is damaged: it does not end as a table")),
             Err(error) => Err(Fault::of_read(&path, &error)),
         }
-    })
+    })?;
+    Ok(layout)
 }
 
 /// A table to check. The order begins with the smallest.
@@ -89,11 +101,17 @@ impl TableFile {
         Self { bytes: table.metadata.file_size, path: table.path.to_path_buf(), checksum }
     }
 
+    /// Whether it was renamed, copied or written after its tree's list. The engine does none of that.
+    pub(super) fn was_touched(&self) -> bool {
+        let changed_at = |path: &Path| path.metadata().ok().map(|file| (file.ctime(), file.ctime_nsec()));
+        changed_at(&self.path) > changed_at(&self.path.with_file_name("../current"))
+    }
+
     /// Reads the whole table. `pace` gets the size of each chunk, and can end the check by returning false.
     pub(super) fn check(&self, source: Source, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
         let found = match checksum_of(&self.path, source, pace) {
             // Not every file system can bypass its cache.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+            Err(error) if source == Source::Disk && !is_damage(&error) => {
                 checksum_of(&self.path, Source::Cache, pace)
             }
             found => found,
@@ -149,7 +167,7 @@ fn checksum_of(path: &Path, source: Source, pace: &mut dyn FnMut(usize) -> bool)
 
 /// Names the table, if the engine cannot open a tree and does not say why.
 pub(super) fn find_damaged_table(folder: &Path) -> Option<Fault> {
-    Layout::read(folder).ok()?.tables.into_iter().find_map(|(number, checksum)| {
+    Layout::read(folder).ok()?.tables().find_map(|(number, checksum)| {
         let table = TableFile { bytes: 0, path: folder.join("tables").join(number.to_string()), checksum };
         table.check(Source::Cache, &mut |_| true).err()
     })

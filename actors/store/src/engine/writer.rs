@@ -21,6 +21,7 @@ use ringwork_platform::files::NumberFile;
 use ringwork_platform::locks::locked;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -306,7 +307,7 @@ impl Writer {
 
         // Otherwise a power loss could keep a commit's rows in this table, and lose its rows in other keyspaces.
         self.sync()?;
-        self.attempt("flushing", || keyspace.write_table(&self.catalog, sequence))?;
+        self.attempt("flushing", || keyspace.write_table(&self.catalog, self.salt, sequence))?;
 
         let mut state = self.state();
         state.pace.end_flush(keyspace.slot);
@@ -331,6 +332,28 @@ impl Writer {
         let oldest = locked(&self.oldest_journal);
         let journal = &self.state().journal;
         (journal.number - *oldest) * JOURNAL_BYTES + journal.bytes
+    }
+
+    /// A journal that is still needed, and was removed, replaced or cut while the store is open.
+    pub(super) fn vanished_journal(&self) -> Option<PathBuf> {
+        // Whoever holds this lock changes the journals, and may wait for the disk. The next call looks again.
+        let oldest = self.oldest_journal.try_lock().ok()?;
+        let state = self.state();
+        let newest = state.journal.number;
+        let file = state.journal.file.clone();
+        let bytes = state.journal.bytes.max(JOURNAL_BYTES);
+        drop(state);
+
+        let opened = file.metadata().ok()?;
+        (*oldest..=newest).find_map(|number| {
+            let path = commit_log::path_of(&self.directory, number);
+            let has_vanished = match path.metadata() {
+                Ok(found) if number == newest => found.ino() != opened.ino() || found.len() < bytes,
+                Ok(found) => found.len() == 0,
+                Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+            };
+            has_vanished.then_some(path)
+        })
     }
 
     pub(super) fn begin_journal(&self) -> Result<(), StoreError> {

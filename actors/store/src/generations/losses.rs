@@ -7,6 +7,7 @@ use crate::start_error::StartError;
 use bytes::Bytes;
 use ringwork_core::handoff::GenerationId;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::internal::losses::Missing;
 use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::stored;
@@ -18,10 +19,14 @@ use std::collections::BTreeSet;
 pub enum Loss {
     /// No loss is known.
     None,
-    /// The store replaces a lost one, or may be old. All partitions are rebuilt.
+    /// The store is a copy, and may be old. All partitions are rebuilt.
     Writes,
+    /// It replaces a lost one.
+    Store,
     /// It also has rows of different moments, or lacks some of what the runtime keeps about them.
     Consistency,
+    /// The same, and the operator has accepted the loss.
+    Accepted,
 }
 
 /// Gives all generations of a store other nonces before it is used, because it is an old copy. Receivers of transfers
@@ -92,6 +97,7 @@ impl Generations {
         };
         for number in (before..partitions).filter(|_| lost) {
             self.update(Partition(number as u16), |held| held.lost = true);
+            self.note_missing(Partition(number as u16), Missing::Everything);
         }
     }
 
@@ -106,6 +112,7 @@ impl Generations {
                 held.lost = true;
                 held.renew(change);
             });
+            self.note_missing(partition, Missing::Everything);
         }
     }
 

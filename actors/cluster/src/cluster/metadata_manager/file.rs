@@ -1,6 +1,6 @@
 //! The metadata file. It is written completely or not at all, and the previous version is kept beside it. This module
-//! decides what a start reads. The entries that secure a cluster also have a copy in the store, so the data is never
-//! found without them.
+//! decides what a start reads. The entries also have a copy in the store, so the data is never found without its
+//! users, its definitions and its number of copies.
 
 use crate::context::metadata::Origin;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 const METADATA_FILE_VERSION: u16 = 1;
 /// The namespaces that say whether a login is needed, and who may log in.
 pub(super) const SECURING: [&str; 3] = ["settings", "accounts", revocation::NAMESPACE];
-/// Key of their copy in the node's keyspace.
+/// Key of the copy in the node's keyspace. Earlier releases have copied only those namespaces.
 const COPY_KEY: &[u8] = b"security";
 
 /// The file beside the metadata that holds its [`Origin`] while it is in doubt.
@@ -72,7 +72,7 @@ pub(super) fn forget_origin(file: &MetadataFile) {
 /// Adds the copy in the store, in case the file is missing or older.
 pub fn join_copy(metadata: &mut Metadata, store: &dyn Store) -> Result<(), StoreError> {
     let Some(row) = store.open(&KeyspaceId::Node)?.tree.get(COPY_KEY)? else { return Ok(()) };
-    if let Some(StoredCopy(copy)) = read_stored("the copy of the security settings", &row)? {
+    if let Some(StoredCopy(copy)) = read_stored("the copy of the metadata", &row)? {
         // This fails for the copy from a cluster that the node was in before.
         let _ = metadata.join(&copy, |_| false);
     }
@@ -81,7 +81,7 @@ pub fn join_copy(metadata: &mut Metadata, store: &dyn Store) -> Result<(), Store
 
 /// The write that brings the copy in the store up to date, if one is needed.
 pub(super) fn copy_write(metadata: &Metadata, store: &dyn Store) -> Result<Option<Write>, StoreError> {
-    let copy = metadata.only(|name| SECURING.contains(&name));
+    let copy = metadata.only(|_| true);
     if copy.namespaces().next().is_none() {
         return Ok(None);
     }

@@ -5,6 +5,7 @@
 use super::{HandoffContext, HandoffManager, ManagerMessage, merge_generation};
 use crate::cluster::ring_manager::RingMessage;
 use crate::context::handoff_monitor::RepairLine;
+use crate::context::losses;
 use crate::context::node_core::NodeCore;
 use crate::partition::items::Filter;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -13,15 +14,20 @@ use ringwork_core::handoff::RepairAnswer;
 use ringwork_core::handoff::repair::may_be_asked;
 use ringwork_core::handoff::schedule::Repair;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::copies::Step;
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
 use ringwork_net::families;
 use ringwork_net::{Channel, Responder};
+use ringwork_platform::locks::locked;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time limit for a member to answer whether it will send data.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// The pause before a rebuilt partition asks again whether its other replicas have lost the same data.
+const EXAMINE_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of repairs that a node schedules for others. Each member may request each partition from a few
 /// sources.
 const ASKED_MAX: usize = 1 << 17;
@@ -37,13 +43,14 @@ impl HandoffManager {
         ctx: &mut Context<Self>,
     ) -> BTreeSet<Partition> {
         let node = self.context.node.clone();
-        let n = node.quorum.n_val;
+        let n = node.copies_written();
         let lacking = node.generations.lacking(state, node.id);
         // The state shows a little later that a holder by force has its data now.
         self.whole.retain(|partition| lacking.contains(partition));
         self.begin_damaged_rebuilds_anew(state, &lacking);
         self.wanted.observe(state, node.id, &lacking.difference(&self.whole).copied().collect(), n);
         self.wanted.wish(state, node.id, node.handoff.take_wished_repairs(), n);
+        self.fill_new_replicas(state);
         for coming in self.coming.values() {
             if let ringwork_core::handoff::Kind::Repair { source } = coming.kind {
                 self.wanted.comes(now_ms, coming.partition, source);
@@ -75,12 +82,36 @@ impl HandoffManager {
                 .collect(),
             text: match awaited.lost {
                 true => "its data is lost; it counts as incomplete until the other replicas have sent theirs",
+                false if self.filling.contains_key(&awaited.partition) => {
+                    "the number of copies is being raised"
+                }
                 false => "requested by an operator",
             }
             .to_owned(),
         });
         node.handoff.set_repairing(lines.collect());
         node.generations.lacking(state, node.id)
+    }
+
+    /// After a raise of the number of copies, each partition fetches the items of which it is a new replica. It stays
+    /// complete meanwhile, because no read asks it for those yet.
+    fn fill_new_replicas(&mut self, state: &ClusterState) {
+        let node = &self.context.node;
+        let copies = *node.record().copies();
+        if copies.step != Step::Filling {
+            return self.filling.clear();
+        }
+        if state.pending().next().is_some() {
+            return;
+        }
+
+        for partition in state.held_by(node.id) {
+            let fill = (copies.written, state.ownership()[usize::from(partition.0)]);
+            if self.filling.insert(partition, fill) != Some(fill) {
+                let copies = if planted(Mutant::RaiseWithoutFilling) { 1 } else { copies.written };
+                self.wanted.wish(state, node.id, [partition], copies);
+            }
+        }
     }
 
     /// What has arrived so far does not count if its generation has been set aside since.
@@ -92,7 +123,7 @@ impl HandoffManager {
             let Some(live) = node.generations.live(partition) else { continue };
             if self.rebuilt_into.insert(partition, live) != Some(live) {
                 self.whole.remove(&partition);
-                self.wanted.wish(state, node.id, [partition], node.quorum.n_val);
+                self.wanted.wish(state, node.id, [partition], node.copies_written());
             }
         }
     }
@@ -153,12 +184,22 @@ impl HandoffManager {
         let ring_manager = self.context.ring_manager.clone();
         self.whole.insert(partition);
         let live = self.rebuilt_into.get(&partition).copied();
+        let fill = self.filling.get(&partition).copied();
         let kept = async move {
+            // The other replicas may have had nothing to send either. Until that is known, the partition stays lost.
+            while live.is_some() && !losses::examine(&node, &[partition]).await {
+                if node.is_stopping() || node.generations.live(partition) != live {
+                    return;
+                }
+                tokio::time::sleep(EXAMINE_AGAIN_AFTER).await;
+            }
+
             // If the node restarts before this is on disk, it repairs the partition once more.
             // One that an operator has asked for must not end a loss that has begun since.
             if node.storage.barrier(true).await.is_ok()
                 && live.is_none_or(|live| node.generations.repaired_into(partition, Some(live)))
             {
+                locked(&node.record().filled).extend(fill.map(|fill| (partition, fill)));
                 ring_manager.post_control(RingMessage::Repaired(partition));
             }
         };
@@ -209,7 +250,7 @@ async fn merge_from(
 pub(super) fn filter(node: &NodeCore, partition: Partition, source: Partition) -> Filter {
     let size = node.ring.load().size();
     let count = size.count();
-    let n = node.quorum.n_val.min(count);
+    let n = node.copies_written().min(count);
     let first_of = |of: Partition| -> BTreeSet<Partition> {
         (0..n).map(|back| size.clockwise(of, count - back)).collect()
     };

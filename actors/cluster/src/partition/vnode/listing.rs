@@ -2,6 +2,7 @@
 //! module decides that only a replica with complete data answers. Core decides the content of a page.
 
 use super::{RunningVnode, panic_text, take};
+use crate::context::losses;
 use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::{PageAsk, ReplyTo, VnodeAnswer};
 use ringwork_core::module::keyspace::Sequence;
@@ -24,6 +25,10 @@ impl<V: Vnode> RunningVnode<V> {
         let is_whole = node.generations.sealed(partition).is_empty();
         if !is_whole && !planted(Mutant::ListIncomplete) {
             return reply.answer(VnodeAnswer::Refused(Refusal::Incomplete));
+        }
+        // The listing may have begun before the loss was known.
+        if let Some(refusal) = losses::refusal(&node, V::SERVICE, &|_| true) {
+            return reply.answer(VnodeAnswer::Refused(refusal));
         }
         if !reply.is_compared && ask.question.waits_for_repair() && service.is_catching_up(partition) {
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(CATCHING_UP.to_owned())));

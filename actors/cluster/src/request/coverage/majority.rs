@@ -66,7 +66,7 @@ impl<V: Vnode> MajorityPage<V> {
     }
 
     fn majority(&self) -> usize {
-        self.core.node.quorum.n_val / 2 + 1
+        self.core.node.copies() / 2 + 1
     }
 
     /// The vnodes to ask, without these nodes and partitions.

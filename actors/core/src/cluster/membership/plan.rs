@@ -9,10 +9,10 @@ use super::staging::{ChangeDetail, ChangeKind, PlanDigest, Staging};
 use super::state::ClusterState;
 use super::target::Target;
 use crate::ids::{NodeId, Partition};
-use crate::limits::TARGET_N;
+use crate::limits::{N_VAL_DEFAULT, TARGET_N};
 use crate::placement::{
-    PlacementError, PlacementNode, PlacementRequest, PlacementResult, STEPS_DEFAULT, check, moves_bound,
-    place,
+    LOCATION_N_MAX, PlacementError, PlacementNode, PlacementRequest, PlacementResult, STEPS_DEFAULT, check,
+    moves_bound, place,
 };
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +59,12 @@ impl ClusterState {
     /// Computes what a commit would do now. It can take seconds for a large ring, so it must not run where it blocks
     /// others.
     pub fn plan(&self) -> Result<Plan, ChangeRefusal> {
+        self.plan_for(N_VAL_DEFAULT)
+    }
+
+    /// The same for a cluster with this number of copies, which the placement keeps apart.
+    #[doc(hidden)]
+    pub fn plan_for(&self, copies: usize) -> Result<Plan, ChangeRefusal> {
         if self.staging.changes.is_empty() {
             return Err(ChangeRefusal::new(
                 "nothing-staged",
@@ -81,7 +87,7 @@ impl ClusterState {
         }
 
         self.refuse_same_names(&statuses)?;
-        let placement = self.placement_afterwards(&replacements, &statuses, &locations)?;
+        let placement = self.placement_afterwards(&replacements, &statuses, &locations, copies)?;
         let moves = self
             .size
             .partitions()
@@ -132,6 +138,7 @@ impl ClusterState {
         replacements: &BTreeMap<NodeId, NodeId>,
         statuses: &BTreeMap<NodeId, Status>,
         locations: &BTreeMap<NodeId, Option<String>>,
+        copies: usize,
     ) -> Result<PlacementResult, ChangeRefusal> {
         let nodes: Vec<PlacementNode> = statuses
             .iter()
@@ -139,7 +146,8 @@ impl ClusterState {
             .map(|(node, _)| PlacementNode { node: *node, location: locations.get(node).cloned().flatten() })
             .collect();
         let places: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
-        let location_n = TARGET_N.min(places.len()).max(1);
+        let target_n = TARGET_N.max(copies);
+        let location_n = target_n.min(places.len()).clamp(1, LOCATION_N_MAX);
 
         let before = self.target.owners();
         let owners: Vec<NodeId> =
@@ -148,7 +156,7 @@ impl ClusterState {
         let all_own = owners.iter().all(|owner| statuses.get(owner).is_some_and(|status| status.can_own()));
         if all_own && !self.is_placement_staged(replacements) {
             let moved = before.iter().zip(&owners).filter(|(before, after)| before != after).count();
-            let violations = check(self.size, &owners, &nodes, TARGET_N, location_n);
+            let violations = check(self.size, &owners, &nodes, target_n, location_n);
             let balance = (violations.owned_min, violations.owned_max);
             return Ok(PlacementResult {
                 owners,
@@ -166,11 +174,11 @@ impl ClusterState {
             size: self.size,
             owners: &present,
             nodes: &nodes,
-            target_n: TARGET_N,
+            target_n,
             location_n,
             steps_max: STEPS_DEFAULT,
         };
-        let growth = if replacements.is_empty() { first_growth(&request) } else { None };
+        let growth = if replacements.is_empty() && copies < TARGET_N { first_growth(&request) } else { None };
         let mut placement = growth.map_or_else(|| place(&request), Ok).map_err(refused)?;
 
         if !replacements.is_empty() {

@@ -40,6 +40,12 @@ impl<T: RegisterValue> Register<T> {
         &self.value
     }
 
+    /// Whether it still has its first value.
+    #[doc(hidden)]
+    pub fn is_original(&self) -> bool {
+        self.counter == 1
+    }
+
     /// Writes a value. A final value is not replaced. Returns whether the register now has `value`.
     pub fn set(&mut self, value: T, writer: NodeId) -> bool {
         if self.value == value {

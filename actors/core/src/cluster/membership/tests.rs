@@ -640,3 +640,23 @@ fn states_that_cannot_be_are_refused() {
     assert!(crate::wire::codec::decode::<ClusterState>(&bytes).is_err());
     assert_eq!(state, first());
 }
+
+#[test]
+fn five_copies_are_on_five_nodes() {
+    let size = RingSize::try_from(60).unwrap();
+    let member = Member::new("n0", "127.0.0.1:0", None, Status::Valid, id(0)).unwrap();
+    let mut state = ClusterState::born(ClusterId([9; 16]), size, id(0), member);
+    for joiners in [1..3, 3..5] {
+        for n in joiners.clone() {
+            state.admit(&Joiner { ring_size: size, ..joiner(n) }, id(0)).unwrap();
+        }
+        let plan = state.plan_for(joiners.end).unwrap();
+        state.show_plan(&plan, id(0));
+        state.commit(&plan, id(0)).unwrap();
+    }
+
+    for first in size.partitions() {
+        let owners = (0..5).map(|steps| state.target().owners()[usize::from(size.clockwise(first, steps).0)]);
+        assert_eq!(std::collections::BTreeSet::from_iter(owners).len(), 5, "{first:?}");
+    }
+}

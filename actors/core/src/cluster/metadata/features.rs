@@ -48,6 +48,8 @@ pub(crate) mod later {
 
     /// The target of a link gives receipts, and learns how complete it is.
     pub const LINK_CHECKS: &str = "link-checks";
+    /// The cluster records its number of copies, its modules and its lost data, and members report their condition.
+    pub const CLUSTER_RECORD: &str = "cluster-record";
 }
 
 /// The features that the target of a link needs if its source has them.
@@ -65,7 +67,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 9 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 10 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -78,6 +80,7 @@ pub fn own() -> BTreeSet<String> {
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
         .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
+        .chain(&[later::CLUSTER_RECORD])
         .map(|name| (*name).to_owned())
         .collect()
 }

@@ -5,8 +5,10 @@
 //! The claimant creates the groups when *all* members have said that they know of none, and have the same members. A
 //! node that is asked this gives up its own attempt. So of two attempts, one sees the other. A node opens its first
 //! replicas only if its disk is still the one that the creation names, so lost data never becomes an empty group.
+//! If a member may have lost an earlier creation, the groups get no voters: they are lost until an operator recovers
+//! them.
 
-use super::opening::{COPIED_KEY, Failure, creation_writes, disk_writes};
+use super::opening::{COPIED_KEY, Failure, creation_writes, disk_writes, open_forgotten};
 use super::{Consensus, hand_over};
 use crate::call::known_locations::usable_locations;
 use crate::call::protocol::{Creation, Fault, Greeting, Progress, Request};
@@ -19,7 +21,7 @@ use crate::store::disk::{Table, logs_id, progress_key, record_key, rows_id};
 use crate::store::placement::Layout;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ringwork_cluster::context::entity_hooks;
+use ringwork_cluster::context::{condition, entity_hooks};
 use ringwork_core::cluster::membership::{Before, ClusterState, Status, TargetKey};
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::internal::scale;
@@ -88,7 +90,8 @@ impl Consensus {
     /// Whether the groups are about to be created, or to be fetched from another member.
     pub(super) fn expects_creation(&self, state: &ClusterState) -> bool {
         let members = admitted(state);
-        members.contains(&self.local.node.id) && (members.len() > 1 || locked(&self.creating).is_wanted)
+        members.contains(&self.local.node.id)
+            && (members.len() > 1 || self.local.may_have_forgotten() || locked(&self.creating).is_wanted)
     }
 
     pub(super) fn want_creation(&self) -> Fault {
@@ -266,11 +269,14 @@ impl Consensus {
         });
         let known = greetings.values_mut().find_map(|greeting| greeting.creation.take());
 
+        let is_due = is_claimant && known.is_none() && obstacle.is_none();
+        let is_lost = if is_due { self.may_any_have_forgotten(&members).await } else { None };
+
         let creation = {
             let mut creating = locked(&self.creating);
             let is_unchanged = node.ring.load().state().target().key() == state.target().key();
             let may_create = std::mem::take(&mut creating.is_asking) && obstacle.is_none() && is_unchanged;
-            let creation = known.or_else(|| may_create.then(|| self.plan(state, &greetings))?);
+            let creation = known.or_else(|| may_create.then(|| self.plan(state, &greetings, is_lost?))?);
 
             let is_under_way = creation.is_some() || greetings.values().any(|greeting| greeting.is_storing);
             let since = creating.obstacle.as_ref().map_or(node.clock.moment(), |(.., since)| *since);
@@ -287,6 +293,11 @@ impl Consensus {
         let (creation, (logs, replicas)) = store.await??;
         node.storage.barrier(true).await?;
 
+        if creation.replaces_lost_one() && is_due {
+            tracing::error!(
+                "all members have lost the record of the groups of entities; see 'entities recover'"
+            );
+        }
         tracing::info!(groups = creation.voters.len(), here = replicas.len(), "the groups of entities exist");
         hand_over(self.workers(), replicas);
         self.local.set_creation(creation, logs);
@@ -294,10 +305,33 @@ impl Consensus {
         Ok(())
     }
 
-    fn plan(&self, state: &ClusterState, greetings: &BTreeMap<NodeId, Greeting>) -> Option<Creation> {
-        let copies = self.local.node.quorum.n_val;
+    /// `None` if a member has not answered.
+    async fn may_any_have_forgotten(&self, members: &[NodeId]) -> Option<bool> {
+        let asked =
+            members.iter().filter(|member| !condition::is_of_earlier_release(&self.local.node, **member));
+        let questions = asked.map(|member| {
+            self.local.caller.ask_node::<bool>(*member, Request::MayHaveForgotten, GREET_WITHIN)
+        });
+        join_all(questions).await.into_iter().try_fold(false, |any, answer| Some(any | answer.ok()?))
+    }
+
+    fn plan(
+        &self,
+        state: &ClusterState,
+        greetings: &BTreeMap<NodeId, Greeting>,
+        is_lost: bool,
+    ) -> Option<Creation> {
+        let copies = self.local.copies();
         let are_all_new = greetings.keys().all(|node| self.local.caller.knows_large_clusters(*node));
         let layout = Layout::for_nodes(state.size(), if are_all_new { greetings.len() } else { 1 });
+
+        if is_lost {
+            return Some(Creation {
+                id: self.local.random(),
+                copies,
+                voters: vec![Vec::new(); layout.count],
+            });
+        }
 
         let locations = usable_locations(&self.local.node, state);
         let voter = |node| Some((greetings.get(&node)?.disk, node));
@@ -309,6 +343,10 @@ impl Consensus {
 
     /// Submits the creation together with this node's first replicas. It waits for the disk.
     fn store(&self, creation: &Creation) -> Result<(Table, Vec<Stored>), Failure> {
+        if self.local.may_have_forgotten() {
+            return open_forgotten(&self.local, creation);
+        }
+
         let node = &self.local.node;
         let disk = self.local.disk();
         let logs = Table::open(&*node.store, &logs_id())?;

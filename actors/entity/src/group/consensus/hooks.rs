@@ -135,20 +135,24 @@ impl Replicas for Consensus {
 
     fn are_placed(&self, state: &ClusterState) -> bool {
         if !self.exist() {
-            return !self.expects_creation(state) || self.obstacle(state).is_some();
+            return !self.expects_creation(state)
+                || self.obstacle(state).is_some() && !self.local.may_have_forgotten();
         }
+        let copies = self.local.copies();
         let is_placed = |summary: &Summary| {
-            summary.target == Some(state.target().key()) && summary.misplaced + summary.damaged == 0
+            summary.copies == copies
+                && summary.target == Some(state.target().key())
+                && summary.misplaced + summary.damaged == 0
         };
         locked(&self.local.summaries).iter().all(is_placed)
     }
 
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
-        let (creation, _) = self.local.creation.get()?;
+        let copies = self.exist().then(|| self.local.copies())?;
         let (layout, locations) =
             (self.local.caller.likely_layout(), usable_locations(&self.local.node, state));
         let loses_majority = |group: &_| {
-            let voters = layout.intended(state, &locations, *group, creation.copies);
+            let voters = layout.intended(state, &locations, *group, copies);
             2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
         };
         let groups = Vec::from_iter(layout.groups().filter(loses_majority));
@@ -246,7 +250,8 @@ impl Health for Consensus {
         });
         let state = self.local.node.ring.load().state().clone();
         let is_claimant = state.claimant() == Some(self.local.node.id);
-        let obstacles = self.obstacle(&state).into_iter().chain(self.unconfirmed_copy());
+        let obstacles =
+            self.obstacle(&state).into_iter().chain(self.unconfirmed_copy()).chain(self.forgotten_groups());
         let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
         found
@@ -263,6 +268,37 @@ impl Health for Consensus {
                     .map(|why| (false, why)),
             )
             .collect()
+    }
+
+    fn backlog(&self) -> Option<String> {
+        if !self.exist() {
+            let state = self.local.node.ring.load().state().clone();
+            let is_due = self.expects_creation(&state) && self.obstacle(&state).is_none();
+            return is_due.then(|| "it waits for the groups of entities".to_owned());
+        }
+
+        let copies = self.local.copies();
+        if locked(&self.local.summaries)
+            .iter()
+            .any(|summary| summary.target.is_none() || summary.copies != copies)
+        {
+            return Some("its groups of entities are starting".to_owned());
+        }
+        let count = self.local.total(|it| it.catching_up);
+        (count > 0).then(|| {
+            format!("{} catching up", counted(count, "group of entities is", "groups of entities are"))
+        })
+    }
+
+    fn lack_of_spare_voters(&self) -> Option<String> {
+        let count = self.local.total(|it| it.without_spare);
+        let of_groups = || {
+            format!(
+                "{} no voter to spare",
+                counted(count, "group of entities has", "groups of entities have")
+            )
+        };
+        (count > 0).then(of_groups).or_else(|| self.forgotten_groups())
     }
 
     fn add_metrics(&self, metrics: &mut Metrics) {
@@ -369,6 +405,11 @@ impl Consensus {
         Ok(true)
     }
 
+    fn forgotten_groups(&self) -> Option<String> {
+        let text = "the record of the groups is lost, and no member has sent it yet";
+        (!self.exist() && self.local.may_have_forgotten()).then(|| text.to_owned())
+    }
+
     fn has_many_groups(&self) -> bool {
         self.local.creation.get().is_some_and(|(creation, _)| creation.has_many_groups())
     }
@@ -396,7 +437,8 @@ impl Consensus {
 
     /// A warning of groups that have their majority in one location.
     fn exposed_groups(&self, state: &Arc<ClusterState>) -> Option<String> {
-        let (copies, layout) = (self.local.creation.get()?.0.copies, self.local.caller.likely_layout());
+        let (copies, layout) =
+            (self.exist().then(|| self.local.copies())?, self.local.caller.likely_layout());
         let (real, used) = (Locations::of(state), self.local.caller.locations(state));
         let count =
             real.most_stopped(layout.groups().map(|group| layout.intended(state, &used, group, copies)));
@@ -470,17 +512,20 @@ impl Consensus {
             ));
         }
 
+        // Other members run these, so it is this program that is wrong. `doctor` reports that by itself.
+        let of_cluster = &self.local.node.record().current().program.entities;
+        let names = Vec::from_iter(names.into_iter().filter(|name| !of_cluster.contains(name)));
         let first = names.first()?;
         Some(format!(
-            "keys of {} are stored, and the program has no such entity. If it was renamed, add \
-             `formerly = \"{first}\"` to it, which hides what was written since; otherwise see \
-             'entities keys {first}' and 'entities delete'",
+            "keys of {} are stored, and the program has no such entity. If this is the wrong program, start the \
+             right one. If the entity was renamed, add `formerly = \"{first}\"` to it, which hides what was written \
+             since. If it was removed on purpose, see 'entities keys {first}' and 'entities delete'",
             names.join(" and ")
         ))
     }
 
     /// Whether this is a single node without groups. An operator's question should not create them.
     pub(crate) fn is_unused(&self) -> bool {
-        !self.exist() && self.local.caller.members().len() == 1
+        !self.exist() && self.local.caller.members().len() == 1 && !self.local.may_have_forgotten()
     }
 }

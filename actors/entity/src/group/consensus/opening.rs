@@ -20,6 +20,7 @@ use ringwork_cluster::backup;
 use ringwork_cluster::context::entity_hooks::{EntityBuilder, EntityHooks, GroupsStart};
 use ringwork_core::internal::Draw;
 use ringwork_core::module::store::{KeyRange, KeyspaceId, Store, StoreError, Write};
+use ringwork_core::mutant as disk_mutant;
 use ringwork_core::wire::Wire;
 use ringwork_platform::locks::locked;
 use ringwork_store::groups::is_of_groups;
@@ -34,6 +35,9 @@ const DISK_KEY: &[u8] = b"groups.disk";
 const CREATION_KEY: &[u8] = b"groups.creation";
 /// See [`crate::group::node_state::RollbackDetector::is_unconfirmed_copy`].
 pub(super) const COPIED_KEY: &[u8] = b"groups.copied";
+
+/// See [`crate::group::node_state::RollbackDetector::may_have_forgotten`]. It counts only without a creation.
+const FORGOTTEN_KEY: &[u8] = b"groups.forgotten";
 
 pub(super) type Failure = Box<dyn Error + Send + Sync>;
 
@@ -59,8 +63,14 @@ impl EntityBuilder for Registry {
         known.chain(versions).collect()
     }
 
+    fn names(&self) -> Vec<String> {
+        self.entities.iter().map(|kind| kind.name.to_owned()).collect()
+    }
+
     fn open(self: Box<Self>, start: GroupsStart) -> Result<EntityHooks, String> {
-        let GroupsStart { node, is_torn, is_copy, scrub_interval, scrub_bytes_per_second, .. } = start;
+        let GroupsStart {
+            node, is_torn, is_copy, has_lost_data, scrub_interval, scrub_bytes_per_second, ..
+        } = start;
         let mut names = BTreeSet::from_iter(backup::services(&node));
         // A module named `entities` would have the same files in a backup.
         let own = self.entities.iter().flat_map(|kind| BTreeSet::from([kind.name, kind.present_name]));
@@ -102,7 +112,7 @@ impl EntityBuilder for Registry {
             Consensus { local: Arc::new(local), workers, opened, fellows, creating, wake }
         });
 
-        let replicas = load(&consensus.local, is_torn, is_copy).map_err(|error| {
+        let replicas = load(&consensus.local, is_torn, is_copy, has_lost_data).map_err(|error| {
             format!(
                 "the entities cannot be read: {error}. If the other nodes have a majority, move 'store' out of the \
                  data directory, and start with --rebuild"
@@ -157,11 +167,16 @@ fn unless_damaged<T>(read: Result<T, StoreError>) -> Result<Option<T>, StoreErro
     }
 }
 
-fn load(local: &NodeState, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, Failure> {
+fn load(
+    local: &NodeState,
+    is_torn: bool,
+    is_copy: bool,
+    has_lost_data: bool,
+) -> Result<Vec<Stored>, Failure> {
     let store = &*local.node.store;
     let own = Table::open(store, &KeyspaceId::Node)?;
-    let mut unused = BTreeSet::from_iter(store.keyspaces()?.into_iter().filter(is_of_groups));
-    let logs = unused.contains(&logs_id()).then(|| Table::open(store, &logs_id())).transpose()?;
+    let keyspaces = keyspaces_of_groups(store)?;
+    let logs = keyspaces.contains(&logs_id()).then(|| Table::open(store, &logs_id())).transpose()?;
 
     let mut creation = read_creation(&own, CREATION_KEY)?;
     let mut disk = own.read::<u64>(DISK_KEY)?;
@@ -173,50 +188,106 @@ fn load(local: &NodeState, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, 
         disk = disk.or(unless_damaged(logs.read(DISK))?.flatten());
     }
 
+    let has_newly_forgotten = creation.is_none() && (is_creation_lost || has_lost_data);
+    let may_have_forgotten = has_newly_forgotten || creation.is_none() && own.get(FORGOTTEN_KEY)?.is_some();
+
     // Without its id, the disk may have forgotten votes. Its replicas then take new ids, too.
-    let is_torn = is_torn || is_creation_lost || creation.is_some() && logs.is_none();
+    let is_torn = is_torn || has_newly_forgotten || creation.is_some() && logs.is_none();
     let new =
         if planted(Mutant::KeepReplicaId) { u64::from_be_bytes(local.node.id.tag()) } else { local.random() };
     let kept = disk.filter(|_| !is_torn);
     let disk = kept.unwrap_or(new);
     locked(&local.detector).own.disk = disk;
 
-    let mut replicas = Vec::new();
     if let Some(creation) = creation {
-        unused.remove(&logs_id());
-        let logs = Table::open(store, &logs_id())?;
-        let mut reader = Reader { local, logs: &logs, unused: &mut unused, is_torn, disk };
-        for group in 0..creation.voters.len() as GroupId {
-            replicas.extend(reader.replica(group)?);
-        }
-        load_progress(local, &logs, &creation)?;
-
-        let mut writes = creation_writes(store, &logs, &creation)?;
-        writes.extend(disk_writes(store, Some(&logs), disk)?);
-        if is_copy || own.get(COPIED_KEY)?.is_some() {
-            locked(&local.detector).is_unconfirmed_copy = true;
-            writes.push(own.write(Bytes::from_static(COPIED_KEY), Some(Bytes::new())));
-        }
-        // The first search can meet damage that no read has met, and that is salvaged next.
-        unless_damaged(stray_entries(&logs, &replicas))?;
-        store_findings(local, &logs, &mut replicas, writes)?;
-        let mut removals = stray_entries(&logs, &replicas)?;
-        if !removals.is_empty() {
-            store.commit(&mut removals)?;
-        }
+        let (logs, replicas) = open_replicas(local, &creation, is_torn, is_copy)?;
         local.set_creation(creation, logs);
-    } else if kept.is_none() {
-        store.commit(&mut disk_writes(store, None, disk)?)?;
-        store.sync()?;
+        return Ok(replicas);
     }
 
-    // Copies that were interrupted, and replicas that were removed. After a loss nothing tells what they are.
+    // The rows stay until a member has sent the creation, because they may be the last copy.
+    let keeps_rows = may_have_forgotten && !disk_mutant::planted(disk_mutant::Mutant::ServeLostAsEmpty);
+    locked(&local.detector).may_have_forgotten = keeps_rows;
+    if kept.is_none() {
+        let mut writes = disk_writes(store, None, disk)?;
+        writes.extend(keeps_rows.then(|| own.write(Bytes::from_static(FORGOTTEN_KEY), Some(Bytes::new()))));
+        store.commit(&mut writes)?;
+        store.sync()?;
+    }
+    if !keeps_rows {
+        drop_unused(store, keyspaces, is_torn)?;
+    }
+    Ok(Vec::new())
+}
+
+fn keyspaces_of_groups(store: &dyn Store) -> Result<BTreeSet<KeyspaceId>, StoreError> {
+    Ok(store.keyspaces()?.into_iter().filter(is_of_groups).collect())
+}
+
+/// Opens what is left on a node that had lost the creation. None of it votes or serves before it has a new copy, or an
+/// operator chooses it.
+pub(super) fn open_forgotten(
+    local: &NodeState,
+    creation: &Creation,
+) -> Result<(Table, Vec<Stored>), Failure> {
+    // In a large ring the lost creation may have had another number of groups, and so other keys in each.
+    let store = &*local.node.store;
+    if creation.replaces_lost_one() && local.node.ring.load().size().count() > placement::GROUPS_PER_NODE_MAX
+    {
+        drop_unused(store, keyspaces_of_groups(store)?, true)?;
+    }
+    open_replicas(local, creation, true, false)
+}
+
+/// Stores the creation again, and returns the keyspace of the logs with the replicas.
+fn open_replicas(
+    local: &NodeState,
+    creation: &Creation,
+    is_torn: bool,
+    is_copy: bool,
+) -> Result<(Table, Vec<Stored>), Failure> {
+    let store = &*local.node.store;
+    let own = Table::open(store, &KeyspaceId::Node)?;
+    let logs = Table::open(store, &logs_id())?;
+    let disk = local.disk();
+    let mut unused = keyspaces_of_groups(store)?;
+    unused.remove(&logs_id());
+
+    let mut replicas = Vec::new();
+    let mut reader = Reader { local, logs: &logs, unused: &mut unused, is_torn, disk };
+    for group in 0..creation.voters.len() as GroupId {
+        replicas.extend(reader.replica(group)?);
+    }
+    load_progress(local, &logs, creation)?;
+
+    let mut writes = creation_writes(store, &logs, creation)?;
+    writes.extend(disk_writes(store, Some(&logs), disk)?);
+    if is_copy || own.get(COPIED_KEY)?.is_some() {
+        locked(&local.detector).is_unconfirmed_copy = true;
+        writes.push(own.write(Bytes::from_static(COPIED_KEY), Some(Bytes::new())));
+    }
+
+    // The first search can meet damage that no read has met, and that is salvaged next.
+    unless_damaged(stray_entries(&logs, &replicas))?;
+    store_findings(local, &logs, &mut replicas, writes)?;
+    let mut removals = stray_entries(&logs, &replicas)?;
+    if !removals.is_empty() {
+        store.commit(&mut removals)?;
+    }
+
+    drop_unused(store, unused, is_torn)?;
+    Ok((logs, replicas))
+}
+
+/// Drops copies that were interrupted, and replicas that were removed. After a loss nothing tells what they are, so
+/// their files are kept.
+fn drop_unused(store: &dyn Store, unused: BTreeSet<KeyspaceId>, is_torn: bool) -> Result<(), StoreError> {
     for id in unused {
         let cause = "commits were lost, and no replica names these rows".to_owned();
         store.integrity().filter(|_| is_torn).map(|store| store.condemn(&id, cause)).transpose()?;
         store.drop_keyspace(&id)?;
     }
-    Ok(replicas)
+    Ok(())
 }
 
 /// Reads the replicas of one node.

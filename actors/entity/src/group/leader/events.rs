@@ -26,16 +26,32 @@ pub(super) fn kept(newest: u64) -> RangeInclusive<u64> {
     newest.saturating_sub(EVENTS_KEPT) + 1..=newest
 }
 
+/// No event has this id. Its row has the newest id at the last deletion of the key, while those events are kept.
+pub(super) const DELETED_THROUGH: u64 = 0;
+
 type GetRow<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Bytes>, StoreError>;
 
 /// The events after an id, and the id of the newest one.
+///
+/// The guards of a deleted key have lost the state by which they decided. So its events go only to those who were
+/// following it, and to nobody once the key is used again.
 pub(super) fn page(
     get: GetRow<'_>,
     address: &Address,
     after: Option<u64>,
+    may_be_new_guest: bool,
 ) -> Result<(Events, u64), EntityError> {
     let newest = get(&address.newest_event())?.as_deref().map_or(Ok(0), parse)?;
     let (mut page, mut bytes) = (Events { after: after.unwrap_or(newest), events: Vec::new() }, 0);
+
+    if page.after < newest
+        && let Some(deleted_through) =
+            get(&address.event(DELETED_THROUGH))?.as_deref().map(parse::<u64>).transpose()?
+        && page.after < deleted_through
+        && (may_be_new_guest || newest > deleted_through || get(&address.state())?.is_some())
+    {
+        return Err(EntityError::Behind { newest });
+    }
 
     while page.last_id() != newest && bytes <= PAGE_BYTES {
         let row = address.event(page.last_id().saturating_add(1));
@@ -94,6 +110,14 @@ impl Leader {
             changes.extend((newest > EVENTS_KEPT).then(|| (address.event(newest - EVENTS_KEPT), None)));
         }
 
+        if effects.deletes && newest > 0 {
+            // The events of an earlier life of the key must not pass for those of this one.
+            let mark = address.event(DELETED_THROUGH);
+            let earlier = self.pending.read::<u64>(&mark)?.unwrap_or(0);
+            changes.extend(kept(earlier).map(|id| (address.event(id), None)));
+            changes.insert(mark, Some(stored(&newest)?.into()));
+        }
+
         // The number outlasts a deletion, so that no id is used twice.
         if newest > 0 {
             let expiry = effects
@@ -117,7 +141,7 @@ impl Leader {
 
     /// For nodes of earlier releases, and all others until those are upgraded.
     pub(super) fn follow(&mut self, address: Address, after: Option<u64>, reply: ReplyTo) {
-        let found = page(&|row| self.pending.stored.get(row), &address, after).map(|(page, _)| page);
+        let found = page(&|row| self.pending.stored.get(row), &address, after, false).map(|(page, _)| page);
         match (found, after) {
             (Ok(found), Some(after)) if found.events.is_empty() => {
                 let until = self.now() + EVENTS_WAIT;

@@ -37,7 +37,8 @@ impl Leader {
             Purpose::Guards => Content::None,
             // The caller's version of the method may differ from this one.
             Purpose::SharedRead if method.takes_context => return Err(EntityError::Denied.into()),
-            Purpose::OwnRead | Purpose::SharedRead => self.content(call, method)?,
+            Purpose::OwnRead => self.content(call, method, true)?,
+            Purpose::SharedRead => self.content(call, method, false)?,
         };
 
         let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
@@ -45,10 +46,15 @@ impl Leader {
         encoded(&Observed { at: (self.term, self.observations), allowed, content, has_presence }).map(Some)
     }
 
-    fn content(&self, call: &Call, method: Method) -> Result<Content, Fault> {
+    fn content(&self, call: &Call, method: Method, is_own_read: bool) -> Result<Content, Fault> {
         if method.name == EVENTS {
             let after = (!call.arguments.is_empty()).then(|| codec::decode(&call.arguments)).transpose()?;
-            let (page, newest) = events::page(&|row| self.pending.get(row), &call.address, after)?;
+            let (page, newest) = events::page(
+                &|row| self.pending.get(row),
+                &call.address,
+                after,
+                is_own_read && call.guest().is_some(),
+            )?;
             return Ok(Content::Events { page, newest });
         }
         if method.is_async || method.writes {

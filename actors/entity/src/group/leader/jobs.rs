@@ -196,7 +196,8 @@ impl Leader {
     pub(crate) fn next_due_ms(&self) -> u64 {
         let due_ms = self.jobs.at_once.due_ms.min(self.jobs.later.due_ms);
         let due_ms = if self.jobs.may_resume { 0 } else { due_ms };
-        if self.jobs.shares.is_full() || self.is_closed() { u64::MAX } else { due_ms }
+        let is_salvage = self.local.node.record().own.is_salvage;
+        if self.jobs.shares.is_full() || self.is_closed() || is_salvage { u64::MAX } else { due_ms }
     }
 
     pub(super) fn stored_job(&self, row: &[u8]) -> Result<Option<StoredJob>, EntityError> {

@@ -186,6 +186,9 @@ impl Leader {
         if row.first() == Some(&rows::NEWEST_EVENT) {
             let through = self.pending.stored.read(expiry)?;
             changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
+
+            let mark = address.event(super::events::DELETED_THROUGH);
+            changes.extend((self.pending.read(&mark)? == through).then_some((mark, None)));
         } else if row.first() == Some(&rows::GARBAGE) {
             // A repair has staged this collection, and may have been interrupted.
             changes.extend(

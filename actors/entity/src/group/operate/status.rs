@@ -188,7 +188,7 @@ impl Survey {
 
 async fn survey(local: &NodeState) -> Vec<Survey> {
     let (caller, state) = (&local.caller, local.node.ring.load().state().clone());
-    let copies = local.creation.get().map_or(local.node.quorum.n_val, |(creation, _)| creation.copies);
+    let copies = local.copies();
     let members = state.members().filter(|(_, member)| member.status() != Status::Joining);
     let (members, layout) = (Vec::from_iter(members.map(|(node, _)| node)), caller.likely_layout());
     let locations = caller.locations(&state);

@@ -18,6 +18,7 @@ pub(super) struct Preferences {
     /// What those are from.
     metadata: Weak<Metadata>,
     locations: Arc<Locations>,
+    pub(super) copies: usize,
 }
 
 impl Preferences {
@@ -25,6 +26,8 @@ impl Preferences {
     pub(super) fn refresh(&mut self, local: &NodeState, state: &Arc<ClusterState>) -> bool {
         let mut has_changed =
             std::mem::replace(&mut self.locations, local.caller.locations(state)) != self.locations;
+
+        has_changed |= std::mem::replace(&mut self.copies, local.copies()) != self.copies;
 
         let metadata = local.node.metadata.current();
         if !std::ptr::eq(self.metadata.as_ptr(), &*metadata) {
@@ -37,7 +40,7 @@ impl Preferences {
 
     /// The nodes that should have a group, beginning with the one that should lead.
     pub(super) fn intended(&self, local: &NodeState, state: &ClusterState, id: GroupId) -> Vec<NodeId> {
-        let copies = local.creation.get().map_or(0, |(creation, _)| creation.copies);
+        let copies = local.creation.get().map_or(0, |_| local.copies());
         let mut intended = local.caller.likely_layout().intended(state, &self.locations, id, copies);
         intended.sort_by_key(|node| Reverse(self.versions.get(node)));
         intended

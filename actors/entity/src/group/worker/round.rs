@@ -189,7 +189,8 @@ impl GroupWorker {
         if self.round_input.may_vote {
             // A leader of an earlier version makes way even if that interrupts something.
             let version = |node| self.preferences.versions.get(node);
-            let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version);
+            let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version)
+                && !self.local.node.record().lacks_entities();
             replica.tick(input, is_current && group.leader.as_ref().is_some_and(Leader::is_busy));
         }
 

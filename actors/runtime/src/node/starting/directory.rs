@@ -3,12 +3,14 @@
 use crate::node::copied::DirectoryIdentity;
 use crate::node::damage::{self, DamagedFile};
 use crate::node::identity::{
-    DirectoryLock, Identity, Life, count_boot, identify, lock, machine_boot, own_member,
+    DirectoryLock, Identity, Life, claim_store, count_boot, identify, lock, machine_boot, own_member,
 };
 use crate::node::old_data::Position;
-use crate::node::{DataLocation, NodeOptions, directory, rebuild};
+use crate::node::salvage::Salvage;
+use crate::node::{DataLocation, NodeOptions, directory, displaced, rebuild};
 use ringwork_cluster::cluster::metadata_manager;
 use ringwork_cluster::cluster::ring_manager::file::{RingFile, load_or_create};
+use ringwork_cluster::context::cluster_record::{Record, has_other_copies};
 use ringwork_cluster::context::metadata::Origin;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::membership::ClusterState;
@@ -61,6 +63,7 @@ impl DataDirectory {
         let lock = path.as_deref().map(lock).transpose()?;
         path.as_deref().map(damage::replace_dispensable_files).transpose()?;
         path.as_deref().map(directory::check).transpose()?;
+        path.as_deref().map(|path| displaced::check(path, &options.name)).transpose()?;
         let place = path.as_deref().map(DirectoryIdentity::of).transpose()?;
         let rebuild = match &path {
             Some(path) => rebuild::prepare(path, options.rebuild)?,
@@ -137,13 +140,35 @@ impl KeptCluster {
         let metadata = metadata_manager::file::load(&metadata_file, state.cluster())?;
         // A node that had other members beside it is a member, even if it is the last one.
         let outside = seeded && state.everybody().len() == 1;
-        Ok(Self { ring_file, metadata_file, state, metadata, outside, damaged_ring })
+        let cluster = Self { ring_file, metadata_file, state, metadata, outside, damaged_ring };
+        cluster.check_copies(options).map(|()| cluster)
+    }
+
+    /// The number of copies that the data has.
+    fn copies(&self, options: &NodeOptions) -> usize {
+        Record::of(&self.metadata)
+            .and_then(|record| record.copies)
+            .map_or(options.quorum.n_val, |copies| copies.readable())
+    }
+
+    /// Refuses a setting that cannot be applied to the data.
+    pub(super) fn check_copies(&self, options: &NodeOptions) -> Result<(), StartError> {
+        let configured = options.quorum.n_val;
+        let copies = self.copies(options);
+        if options.cluster.is_none() && configured > copies {
+            return Err(StartError::Mismatch(format!(
+                "n_val is {configured}, but the data has {copies} copies. Only a node with a cluster address can raise that"
+            )));
+        }
+
+        let objection = Record::of(&self.metadata).and_then(|record| record.objection_to(configured));
+        objection.map(StartError::Mismatch).map_or(Ok(()), Err)
     }
 }
 
 /// Phase 3: the opened store, after all checks that are possible now.
 pub(super) struct OpenedStore {
-    store: Arc<dyn Store>,
+    pub(super) store: Arc<dyn Store>,
     rescue: Option<JournalRescue>,
     commit_file: Option<LastCommitFile>,
     /// The machine went down before all acknowledged writes were synced.
@@ -155,6 +180,18 @@ pub(super) struct OpenedStore {
 }
 
 impl OpenedStore {
+    /// Fills a new store with salvaged rows. They come without the records that say what they are.
+    pub(super) fn load(
+        &mut self,
+        salvage: Salvage,
+        cluster: &mut KeptCluster,
+        identity: &Identity,
+        now_ms: u64,
+    ) -> Result<(), StartError> {
+        self.has_lost_records = true;
+        salvage.load(&*self.store, &mut cluster.metadata, identity.node, now_ms)
+    }
+
     /// Keeps the keyspaces of these services in memory.
     pub(super) fn with_memory(
         self,
@@ -198,7 +235,7 @@ impl DataDirectory {
             rescue.as_ref().is_some_and(JournalRescue::is_cut) || unsynced && may_have_lost_power;
 
         let was_marked = self.path.as_deref().is_some_and(damage::is_marked);
-        let has_copies = damage::has_other_copies(&cluster.state, self.identity.node, options.quorum.n_val);
+        let has_copies = has_other_copies(&cluster.state, self.identity.node, cluster.copies(options));
         let accept = |findings: &Findings| self.accept(findings, has_copies || accepts_loss || was_marked);
 
         self.path.as_deref().map(directory::raise).transpose()?;
@@ -230,6 +267,7 @@ impl DataDirectory {
         let with_lost_records = integrity.filter(|store| store.damaged().contains_key(&KeyspaceId::Node));
         with_lost_records.map(|store| store.salvage(&KeyspaceId::Node)).transpose()?;
         let has_lost_records = with_lost_records.is_some();
+        self.path.as_deref().map(|path| claim_store(&*store, path, self.identity.node)).transpose()?;
 
         // The end of a journal that was not synced yet is only missed by this file.
         let commit_file = self.file("commit-mark").map(|path| NumberFile::open(&path)).transpose()?;
@@ -398,8 +436,10 @@ impl DataDirectory {
         let node = self.identity.node;
         let random = options.randomness.clone();
         let loss = match () {
-            () if is_damaged => Loss::Consistency,
-            () if self.rebuild || copied && is_shared => Loss::Writes,
+            () if is_damaged && has_other_copies(state, node, cluster.copies(options)) => Loss::Consistency,
+            () if is_damaged => Loss::Accepted,
+            () if self.rebuild => Loss::Store,
+            () if copied && is_shared => Loss::Writes,
             () => Loss::None,
         };
         let generations = Generations::load(store.clone(), storage.clone(), random, state, node, loss)?;

@@ -1,8 +1,11 @@
 //! Checks the modules of a node, starts their vnode masters, and at the end their jobs.
 
+use super::directory::DataDirectory;
 use super::run_on_control;
 use crate::node::keyspaces::{create_keyspaces, mark_hinted};
-use crate::node::{ServiceStart, StartedService};
+use crate::node::{NodeOptions, ServiceStart, StartedService, salvage};
+use ringwork_cluster::context::cluster_record::{OwnSetup, Program};
+use ringwork_cluster::context::entity_hooks::EntityBuilder;
 use ringwork_cluster::context::modules::HostedEffect;
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::context::run_time_settings::{self};
@@ -22,6 +25,29 @@ pub(super) fn check_service_names(services: &[ServiceStart]) -> Result<(), Start
         }
     }
     Ok(())
+}
+
+/// What the cluster's record is compared with, as far as that does not depend on the store.
+pub(super) fn own_setup(
+    options: &NodeOptions,
+    directory: &DataDirectory,
+    services: &[ServiceStart],
+    entities: Option<&dyn EntityBuilder>,
+) -> OwnSetup {
+    OwnSetup {
+        copies: options.quorum.n_val,
+        program: Program {
+            modules: services.iter().map(|service| service.name.to_owned()).collect(),
+            entities: entities.iter().flat_map(|builder| builder.names()).collect(),
+        },
+        durable_modules: services
+            .iter()
+            .filter(|service| !service.is_in_memory)
+            .map(|service| service.name)
+            .collect(),
+        dormant_modules: BTreeSet::new(),
+        is_salvage: directory.file(salvage::FILE).is_some_and(|file| file.exists()),
+    }
 }
 
 pub(super) fn effects_by_name(
@@ -88,7 +114,8 @@ pub(super) fn start_jobs(core: &Arc<NodeCore>) {
         while !node.spawner.complete() && !node.is_stopping() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        for (number, (_, service)) in node.modules.all().into_iter().enumerate() {
+        let with_jobs = node.modules.all().into_iter().filter(|_| !node.record().own.is_salvage);
+        for (number, (_, service)) in with_jobs.enumerate() {
             node.spawner.on_shard(number, move || service.start_jobs());
         }
         if let Some(hooks) = node.entity_hooks() {

@@ -4,6 +4,7 @@ use super::directory::NewRun;
 use crate::node::NodeOptions;
 use crate::node::identity::Identity;
 use arc_swap::ArcSwap;
+use ringwork_cluster::context::cluster_record::OwnSetup;
 use ringwork_cluster::context::completeness::CompletenessState;
 use ringwork_cluster::context::handoff_monitor::HandoffMonitor;
 use ringwork_cluster::context::metadata::PublishedMetadata;
@@ -35,6 +36,7 @@ pub(super) struct CoreParts {
     pub(super) spawner: Spawner,
     pub(super) takes_any_ring_size: bool,
     pub(super) refills: Refills,
+    pub(super) setup: OwnSetup,
 }
 
 /// Phase 5: the state that all parts of the node share.
@@ -45,7 +47,7 @@ pub(super) fn build_core(
     state: &ClusterState,
     parts: CoreParts,
 ) -> Arc<NodeCore> {
-    let CoreParts { metadata, outside, cluster_clock, spawner, takes_any_ring_size, refills } = parts;
+    let CoreParts { metadata, outside, cluster_clock, spawner, takes_any_ring_size, refills, setup } = parts;
     let view = RingView::new(identity.node, Arc::new(state.clone()), &BTreeMap::new(), BTreeSet::new());
     let repair =
         RepairSettings { enabled: options.repair.enabled && options.cluster.is_some(), ..options.repair };
@@ -92,7 +94,7 @@ pub(super) fn build_core(
         handoff: Arc::new(HandoffMonitor::new(options.handoff, options.clock.clone())),
         repair: Arc::new(RepairMonitor::new(repair)),
         handoff_manager: Default::default(),
-        metadata: PublishedMetadata::new(metadata, new_run.origin, options.features.clone()),
+        metadata: PublishedMetadata::new(metadata, new_run.origin, options.features.clone(), setup),
         requests: AtomicU64::new(1),
         stopping: AtomicBool::new(false),
         takes_any_ring_size,

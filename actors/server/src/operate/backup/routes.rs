@@ -203,7 +203,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     Ok(Contents {
         cluster: view.state().cluster().to_string(),
         partitions: view.size().count(),
-        replicas: core.quorum.n_val,
+        replicas: core.copies(),
         services: backup::services(core).into_iter().map(str::to_owned).collect(),
         metadata,
         restored: Some(restored),

@@ -2,6 +2,7 @@
 
 use crate::command::access::expecting_from;
 use crate::command::client::{NodeUrl, explanation, is_not_tls};
+use crate::command::outgoing::install_crypto_provider;
 use crate::operate::backup::{OF_THE_CLUSTER, Portable};
 use crate::settings::Settings;
 use awc::error::{ConnectError, SendRequestError};
@@ -47,6 +48,7 @@ pub struct Linkable {
     obstacle: fn(&Metadata) -> Option<String>,
     meaning: Meaning,
     replace: Replace,
+    objection: fn(&[u8], usize) -> Option<String>,
     limits: fn(&Settings) -> Vec<Limit>,
     renderings: fn(&Metadata) -> BTreeMap<Vec<u8>, String>,
 }
@@ -60,6 +62,7 @@ impl Linkable {
             service,
             local_namespace: "",
             obstacle: |_| None,
+            objection: |_, _| None,
             meaning: |_, _, value| Some(value.to_vec()),
             replace: |_, _, _, new| Ok(Replacement::new(new.to_vec())),
             limits: |_| Vec::new(),
@@ -77,6 +80,12 @@ impl Linkable {
     #[doc(hidden)]
     pub const fn replaced_by(self, replace: Replace) -> Self {
         Self { replace, ..self }
+    }
+
+    /// `objection` says why a cluster with so many copies cannot use a definition.
+    #[doc(hidden)]
+    pub const fn checked_by(self, objection: fn(&[u8], usize) -> Option<String>) -> Self {
+        Self { objection, ..self }
     }
 
     /// See [`LinkHost::limits`].
@@ -258,6 +267,7 @@ impl LinkHost for Http {
         let token = endpoint.token_file.as_deref().map(read_token).transpose()?;
         let ipv6 = server.host.parse::<Ipv6Addr>().ok().filter(|_| is_https);
 
+        install_crypto_provider();
         let mut connector = awc::Connector::new().timeout(CONNECT_WITHIN);
         if is_https {
             let of_system = || Ok(rustls_native_certs::load_native_certs().certs);
@@ -330,6 +340,10 @@ impl LinkHost for Http {
         new: &[u8],
     ) -> Result<Replacement, String> {
         (rules_of(module).replace)(metadata, name, old, new)
+    }
+
+    fn objection(&self, module: &str, value: &[u8], copies: usize) -> Option<String> {
+        (rules_of(module).objection)(value, copies)
     }
 
     fn limits(&self, module: &str) -> Vec<Limit> {

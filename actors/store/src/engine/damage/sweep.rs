@@ -1,4 +1,5 @@
-//! Each kind of damage, at each kind of place, in each file of a store, with and without a restart of the machine.
+//! Each kind of damage, at each kind of place, in each file and folder of a store, with and without a restart of the
+//! machine. tests/drills/sweep.py does the same to whole nodes.
 
 use super::{copy, files_below, id, noise, open};
 use crate::engine::commit_log;
@@ -28,12 +29,13 @@ enum Damage {
     Missing,
 }
 
-fn value(key: u32, round: u32) -> Option<Bytes> {
-    (round == 1 || !key.is_multiple_of(3)).then(|| noise(key * 10 + round).slice(..700))
+fn value(partition: u16, key: u32, round: u32) -> Option<Bytes> {
+    (round == 1 || !key.is_multiple_of(3))
+        .then(|| noise(u32::from(partition) * 1000 + key * 10 + round).slice(..700))
 }
 
-fn latest(key: u32) -> Option<Bytes> {
-    value(key, ROUNDS.into_iter().rfind(|round| key.is_multiple_of(*round)).unwrap())
+fn latest(partition: u16, key: u32) -> Option<Bytes> {
+    value(partition, key, ROUNDS.into_iter().rfind(|round| key.is_multiple_of(*round)).unwrap())
 }
 
 fn fill(directory: &Path) {
@@ -43,7 +45,8 @@ fn fill(directory: &Path) {
             (0..KEYS).step_by(round as usize).flat_map(|key| PARTITIONS.map(|it| (it, key)))
         {
             let tree = store.open(&id(partition)).unwrap().slot;
-            let write = Write { tree, key: key.to_be_bytes().to_vec().into(), value: value(key, round) };
+            let write =
+                Write { tree, key: key.to_be_bytes().to_vec().into(), value: value(partition, key, round) };
             store.commit(&mut vec![write]).unwrap();
         }
         match round {
@@ -105,13 +108,16 @@ fn check(directory: &Path, is_reboot: bool, what: &str) -> bool {
         let tree = store.open(&id(partition)).unwrap().tree;
         for key in 0..KEYS {
             let read = tree.get(&key.to_be_bytes());
-            assert!(read.map_or(is_damaged, |found| found == latest(key)), "{what}: key {key}");
+            assert!(read.map_or(is_damaged, |found| found == latest(partition, key)), "{what}: key {key}");
         }
 
         store.salvage(&id(partition)).unwrap();
         for key in 0..KEYS {
             let found = tree.get(&key.to_be_bytes()).unwrap();
-            assert!(found == latest(key) || is_damaged && found.is_none(), "{what}: saved key {key}");
+            assert!(
+                found == latest(partition, key) || is_damaged && found.is_none(),
+                "{what}: saved key {key}"
+            );
         }
     }
 
@@ -157,4 +163,69 @@ fn after_a_kill() {
 #[test]
 fn after_a_reboot() {
     assert_eq!(sweep(true), ["0.wal", "1.wal", "tables/", "current", "2/v"].into());
+}
+
+/// Calls `change` with a copy of a filled store for each of its files and folders, and returns those for which the
+/// store then knows of damage.
+fn sweep_names(change: impl Fn(&Path)) -> Vec<String> {
+    let whole = tempfile::tempdir().unwrap();
+    fill(whole.path());
+    let store = whole.path().join("store");
+    let files = files_below(&store);
+    let names = files.iter().flat_map(|path| path.strip_prefix(&store).unwrap().ancestors());
+
+    let mut noticed = Vec::new();
+    for name in BTreeSet::from_iter(names).into_iter().filter(|name| name.file_name().is_some()) {
+        let directory = tempfile::tempdir().unwrap();
+        copy(whole.path(), directory.path());
+        change(&directory.path().join("store").join(name));
+
+        let what = name.display().to_string();
+        noticed.extend(check(directory.path(), true, &what).then_some(what));
+    }
+    noticed
+}
+
+#[test]
+fn added_files_and_folders_cost_nothing() {
+    let noticed = sweep_names(|path| {
+        fs::write(path.with_file_name(".keep"), "").unwrap();
+        fs::create_dir(path.with_file_name("lost+found")).unwrap();
+        if path.is_file() {
+            fs::copy(path, path.with_added_extension("bak")).unwrap();
+        }
+    });
+    assert_eq!(noticed, [""; 0]);
+}
+
+#[test]
+fn renamed_and_removed_files_and_folders() {
+    let renamed = sweep_names(|path| fs::rename(path, path.with_added_extension("old")).unwrap());
+    let removed = sweep_names(|path| fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)).unwrap());
+
+    for name in ["keyspaces", "keyspaces/2", "keyspaces/2/tables"].map(str::to_owned) {
+        assert!(renamed.contains(&name) && removed.contains(&name), "{name}: {renamed:?}, {removed:?}");
+    }
+}
+
+#[test]
+fn exchanged_files_and_folders() {
+    let exchange = |one: &Path, other: &Path| {
+        let aside = one.with_file_name("aside");
+        for (from, to) in [(one, &*aside), (other, one), (&aside, other)].into_iter().filter(|_| one != other)
+        {
+            fs::rename(from, to).unwrap();
+        }
+    };
+    let with_a_neighbour = sweep_names(|path| {
+        let neighbours = fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
+        exchange(path, &neighbours.filter(|other| other.is_dir() == path.is_dir()).min().unwrap());
+    });
+    let between_keyspaces = sweep_names(|path| {
+        exchange(path, path.to_str().unwrap().replace("keyspaces/2", "keyspaces/1").as_ref());
+    });
+
+    for noticed in [with_a_neighbour, between_keyspaces] {
+        assert!(noticed.contains(&"keyspaces/2".to_owned()), "{noticed:?}");
+    }
 }

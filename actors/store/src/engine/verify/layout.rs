@@ -1,7 +1,6 @@
 //! Reads the engine's own files about a keyspace: which version `current` names, and which tables that version lists,
 //! with their checksums. This module refuses files that it cannot parse or whose checksum is wrong.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -23,12 +22,35 @@ pub(super) enum Unknown {
 }
 
 /// The content of `current` and of the version file that it names.
-pub(super) struct Layout {
-    /// Numbers and checksums of the tables.
-    pub(super) tables: BTreeMap<u64, u128>,
+pub(crate) struct Layout {
+    pub(crate) version: u64,
+    /// The newest run comes first.
+    pub(crate) runs: Vec<Run>,
 }
 
+/// The numbers and checksums of tables whose keys do not overlap, in the order of these keys.
+type Run = Vec<(u64, u128)>;
+
 impl Layout {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (u64, u128)> {
+        self.runs.iter().flatten().copied()
+    }
+
+    /// The list of a damaged tree. If `current` cannot be read, the newest version file takes its place.
+    pub(crate) fn of_damaged(folder: &Path) -> Option<Self> {
+        match Self::read(folder) {
+            Ok(layout) => Some(layout),
+            Err(Unknown::Damaged(path, _) | Unknown::Io(path, _)) if path.ends_with("current") => {
+                let version_of =
+                    |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix('v')?.parse().ok();
+                let version: u64 = fs::read_dir(folder).ok()?.flatten().filter_map(version_of).max()?;
+                let runs = listed_tables(&fs::read(folder.join(format!("v{version}"))).ok()?)?;
+                Some(Self { version, runs })
+            }
+            Err(_) => None,
+        }
+    }
+
     pub(super) fn read(folder: &Path) -> Result<Self, Unknown> {
         let current_path = folder.join("current");
         let current = fs::read(&current_path).map_err(|error| Unknown::Io(current_path.clone(), error))?;
@@ -58,7 +80,7 @@ impl Layout {
         }
 
         match listed_tables(&bytes) {
-            Some(tables) => Ok(Self { tables }),
+            Some(runs) => Ok(Self { version, runs }),
             None => {
                 Err(Unknown::Damaged(version_path, "is damaged: its list of tables is unreadable".into()))
             }
@@ -68,7 +90,7 @@ impl Layout {
 
 /// The tables that a version file lists; `None` if it is not a version file. The file is an archive of named sections
 /// with a table of contents near its end.
-fn listed_tables(bytes: &[u8]) -> Option<BTreeMap<u64, u128>> {
+fn listed_tables(bytes: &[u8]) -> Option<Vec<Run>> {
     let (start, _) = contents(bytes.get(bytes.len().checked_sub(TRAILER_BYTES)?..)?)?;
     let mut contents = Cursor(bytes.get(usize::try_from(start).ok()?..)?);
     if contents.take(4)? != b"TOC!" {
@@ -96,7 +118,7 @@ fn contents(trailer: &[u8]) -> Option<(u64, u64)> {
 }
 
 /// Whether a table ends with its table of contents. The engine allocates what that says before it checks it.
-pub(super) fn has_end(table: &Path) -> io::Result<bool> {
+pub(crate) fn has_end(table: &Path) -> io::Result<bool> {
     let file = File::open(table)?;
     let length = file.metadata()?.len();
     let Some(end) = length.checked_sub(TRAILER_BYTES as u64) else { return Ok(false) };
@@ -113,21 +135,23 @@ pub(super) fn has_end(table: &Path) -> io::Result<bool> {
 }
 
 /// Parses the section: levels contain runs, and runs contain tables.
-fn tables(mut section: Cursor<'_>) -> Option<BTreeMap<u64, u128>> {
-    let mut tables = BTreeMap::new();
+fn tables(mut section: Cursor<'_>) -> Option<Vec<Run>> {
+    let mut runs = Vec::new();
     for _ in 0..section.u8()? {
         for _ in 0..section.u8()? {
+            let mut run = Vec::new();
             for _ in 0..section.u32()? {
                 let number = section.u64()?;
                 if section.u8()? != 0 {
                     return None; // another kind of checksum
                 }
-                tables.insert(number, section.u128()?);
+                run.push((number, section.u128()?));
                 section.u64()?; // sequence number
             }
+            runs.push(run);
         }
     }
-    section.0.is_empty().then_some(tables)
+    section.0.is_empty().then_some(runs)
 }
 
 /// Reads little-endian numbers from a slice; `None` at its end.

@@ -122,14 +122,26 @@ impl Writer {
         self.sync().map(|()| tree.remove())
     }
 
-    /// Copies the readable rows of a damaged keyspace to a new tree. One record then gives that the name and the
-    /// buffer.
+    /// Reduces a damaged keyspace to its readable rows.
     pub(in crate::engine) fn salvage(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
         let _no_flush = locked(&keyspace.flush_lock);
-        let mut state = self.state();
-        if keyspace.health().cause().is_none() || state.keyspaces[keyspace.slot].is_none() {
+        if keyspace.health().cause().is_none() || self.state().keyspaces[keyspace.slot].is_none() {
             return Ok(());
         }
+
+        let old = keyspace.tree();
+        let mut rows = old.iter().flat_map(|old| salvage::readable_rows(old));
+        self.replace_tables(keyspace, &mut rows, Health::new(&self.signals, false))
+    }
+
+    /// Copies rows to a new tree. One record then gives that the name and the buffer. No flush may run meanwhile.
+    pub(in crate::engine) fn replace_tables(
+        &self,
+        keyspace: &DiskKeyspace,
+        rows: &mut dyn Iterator<Item = InternalValue>,
+        health: Arc<Health>,
+    ) -> Result<(), StoreError> {
+        let mut state = self.state();
         let number = state.free_number;
         state.free_number += 1;
         // No row in a table may be newer than the last sync.
@@ -138,8 +150,8 @@ impl Writer {
 
         let old = keyspace.tree();
         let failed = |error: lsm_tree::Error| store_error(&self.directory, "saving rows", &error.into());
-        let new = self.catalog.create(number, &keyspace.name).map_err(failed)?;
-        let rows = old.iter().flat_map(|old| salvage::readable_rows(old)).map(|row| {
+        let new = self.catalog.create(number, &keyspace.name, self.salt).map_err(failed)?;
+        let rows = rows.map(|row| {
             Ok(InternalValue::from_components(row.key.user_key, row.value, sequence, ValueType::Value))
         });
         new.add_table(rows)
@@ -147,14 +159,15 @@ impl Writer {
             .and_then(|()| self.keep_files(keyspace))
             .inspect_err(|_| new.remove())?;
 
-        let needed = Needed::Version(new.tree.current_version().id());
+        let version = new.tree.current_version().id();
+        let needed = if health.has_lost_tables() { Needed::Lost } else { Needed::Version(version) };
         let mut state = self.state();
         self.append(&mut state, |record, _| {
             add_name(record, keyspace.number.load(Relaxed), None)?;
             add_name(record, number, Some(&Name { text: keyspace.name.clone(), needed }))?;
             add_buffer(record, number, &keyspace.buffer())
         })?;
-        keyspace.replace_tree(number, new);
+        keyspace.replace_tree(number, new, health);
         drop(state);
 
         self.sync()?;

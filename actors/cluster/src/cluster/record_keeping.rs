@@ -1,0 +1,117 @@
+//! The task that keeps the [record of the cluster](crate::context::cluster_record) true. Every node adds the losses
+//! that it finds. The claimant records the program, and takes a raise of the number of copies through its steps.
+
+use crate::context::cluster_record::{self, COPIES_KEY, PROGRAM_KEY, Record};
+use crate::context::condition::{self, Condition};
+use crate::context::losses;
+use crate::context::metadata::change_here;
+use crate::context::node_core::{Ending, NodeCore};
+use ringwork_core::cluster::membership::{ClusterState, Status};
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::copies::{Copies, Step};
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const RAISING_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The members, each with its run. Their settings and programs change only when this does.
+type Runs = Vec<(NodeId, Status, Option<Boot>)>;
+
+/// Runs until the node stops.
+pub async fn run(node: Weak<NodeCore>) {
+    let mut compared = Runs::new();
+    while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
+        if let Some(objection) = node.record().current().objection_to(node.quorum.n_val) {
+            return node.end(Ending::Failed(objection));
+        }
+
+        if !node.is_outside() {
+            update(&node, &mut compared).await;
+            losses::examine(&node, &Vec::from_iter(losses::missing_here(&node).into_keys())).await;
+            condition::has_caught_up(&node);
+        }
+
+        let is_raising = node.record().copies().step != Step::Done;
+        let pause = node.ticker.until_next(if is_raising { RAISING_INTERVAL } else { IDLE_INTERVAL });
+        drop(node);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// The claimant's part. It needs the answers of all members.
+async fn update(node: &NodeCore, compared: &mut Runs) {
+    let view = node.ring.load_full();
+    let state = view.state();
+    if state.claimant() != Some(node.id) || !node.metadata.is_confirmed() && state.members().count() > 1 {
+        return;
+    }
+
+    let boot_of = |member| state.reports().get(&member).map(|report| report.boot);
+    let runs = Runs::from_iter(state.members().map(|(id, member)| (id, member.status(), boot_of(id))));
+    let can_answer = |member| {
+        view.availability(member) == Availability::Up && !condition::is_of_earlier_release(node, member)
+    };
+    let record = node.record().current();
+    let is_done = record.copies.is_some_and(|copies| copies.step == Step::Done);
+    if is_done && runs == *compared || !state.members().all(|(member, _)| can_answer(member)) {
+        return;
+    }
+
+    let conditions = condition::survey(node).await;
+    let Some(next) = next_record(state, &record, &conditions) else { return };
+    if next == *record {
+        *compared = runs;
+        return;
+    }
+
+    if let Some(copies) = next.copies.filter(|next| record.copies.is_some_and(|before| before != *next)) {
+        tracing::info!(copies = copies.written, step = ?copies.step, "raising the number of copies");
+    }
+    compared.clear();
+    let cluster = state.cluster();
+    let changed = change_here(node, move |metadata, at| {
+        // The node may have joined another cluster meanwhile, or another claimant may be further.
+        if metadata.cluster() != cluster || Record::of(metadata).unwrap_or_default().copies != record.copies {
+            return Ok(());
+        }
+        cluster_record::put(metadata, COPIES_KEY, &next.copies, at)?;
+        cluster_record::put(metadata, PROGRAM_KEY, &next.program, at)
+    });
+    if let Some(refusal) = changed.await.err().filter(|_| !node.is_stopping()) {
+        tracing::warn!(%refusal, "cannot record the cluster's number of copies and its program");
+    }
+}
+
+/// `None` while a member has not answered, or has not completed the present step.
+fn next_record(
+    state: &ClusterState,
+    record: &Record,
+    conditions: &BTreeMap<NodeId, Condition>,
+) -> Option<Record> {
+    let stamp = state.stamp();
+    let is_ready = |condition: &Condition| {
+        condition.copies == record.copies
+            && (record.copies.is_none() || condition.step_completed_in == Some(stamp))
+    };
+    if !state.members().all(|(member, _)| conditions.get(&member).is_some_and(is_ready)) {
+        return None;
+    }
+
+    let admitted = || {
+        conditions
+            .iter()
+            .filter(|(member, _)| state.status(**member) != Some(Status::Joining))
+            .map(|(_, it)| it)
+    };
+    let copies = match record.copies {
+        Some(copies) => copies.next(conditions.values().map(|it| it.configured_copies).min()?),
+        // Before there was a record, each member has written as many copies as its own setting said.
+        None => Copies::of(admitted().map(|it| it.configured_copies).min()?),
+    };
+
+    let program = record.program.updated(&Vec::from_iter(admitted().map(|it| &it.program)));
+    copies.is_valid().then(|| Record { copies: Some(copies), program, lost: record.lost.clone() })
+}

@@ -1,0 +1,132 @@
+//! What a member says about itself when it is asked: its setup, and what it still has to catch up on. Unlike gossip,
+//! the answer is of this moment, and shows that the member is alive.
+
+use crate::context::cluster_record::Program;
+use crate::context::losses::missing_here;
+use crate::context::node_core::NodeCore;
+use futures_util::future::join_all;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::copies::{Copies, Step};
+use ringwork_core::internal::features::CLUSTER_RECORD;
+use ringwork_core::internal::losses::Missing;
+use ringwork_core::wire::codec;
+use ringwork_platform::locks::locked;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The name under which nodes answer. No module can have it.
+const SERVICE: &str = "\0condition";
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Nodes send it as JSON, so that it can gain fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Condition {
+    pub(crate) configured_copies: usize,
+    /// As its record has them.
+    pub(crate) copies: Option<Copies>,
+    /// The stamp of the cluster state in which it has completed the present step of a raise, if it has.
+    pub(crate) step_completed_in: Option<u64>,
+    pub(crate) program: Program,
+    pub(crate) dormant_modules: BTreeSet<String>,
+    pub(crate) missing: Vec<(Partition, Missing)>,
+    /// Why no other node should stop now.
+    pub(crate) obstacles: Vec<String>,
+    /// See [`has_caught_up`].
+    pub(crate) has_caught_up: bool,
+}
+
+impl Condition {
+    fn of(node: &NodeCore) -> Self {
+        let own = &node.record().own;
+        let copies = node.record().current().copies;
+
+        let mut obstacles = Vec::from_iter(backlog(node));
+        obstacles.extend(node.entity_hooks().and_then(|hooks| hooks.health.lack_of_spare_voters()));
+        let disk = node.disk_health();
+        obstacles.extend((disk.is_full || disk.is_hung).then(|| "its disk takes no writes".to_owned()));
+
+        Self {
+            configured_copies: own.copies,
+            copies,
+            step_completed_in: copies.and_then(|copies| step_completed_in(node, copies)),
+            program: own.program.clone(),
+            dormant_modules: own.dormant_modules.clone(),
+            missing: missing_here(node).into_iter().collect(),
+            obstacles,
+            has_caught_up: has_caught_up(node),
+        }
+    }
+}
+
+fn step_completed_in(node: &NodeCore, copies: Copies) -> Option<u64> {
+    let state = node.ring.load().state().clone();
+    let is_filled = |partition: Partition| {
+        let ownership = state.ownership()[usize::from(partition.0)];
+        locked(&node.record().filled).get(&partition) == Some(&(copies.written, ownership))
+    };
+
+    let is_completed = match copies.step {
+        // A rebuild that has begun earlier fetches too little.
+        Step::Writing => !node.record().has_earlier_writes() && node.handoff.snapshot().repairing.is_empty(),
+        Step::Filling => state.pending().next().is_none() && state.held_by(node.id).all(is_filled),
+        Step::Reading | Step::Done => true,
+    };
+    is_completed.then(|| state.stamp())
+}
+
+/// Why this node could not stand in for another one yet.
+pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
+    let view = node.ring.load();
+    let why = match view.incomplete().len() {
+        _ if node.is_stopping() => "it is stopping",
+        _ if node.is_outside() => "it is in no cluster yet",
+        _ if node.has_damage() => "it has damaged data",
+        count @ 1.. => return Some(format!("{count} of its partitions may still lack writes")),
+        _ if node.refills.are_open(view.state(), node.id) => "its modules in memory are being refilled",
+        _ => return node.modules.backlog().or_else(|| node.entity_hooks()?.health.backlog()),
+    };
+    Some(why.to_owned())
+}
+
+/// Whether this node has been without a backlog at any time since its start.
+pub(crate) fn has_caught_up(node: &NodeCore) -> bool {
+    let latch = &node.completeness.has_caught_up;
+    if !latch.load(Ordering::Relaxed) && backlog(node).is_none() {
+        latch.store(true, Ordering::Relaxed);
+    }
+    latch.load(Ordering::Relaxed)
+}
+
+/// Whether it is known that a member cannot be asked for its condition.
+pub fn is_of_earlier_release(node: &NodeCore, member: NodeId) -> bool {
+    node.metadata.current().said(member).is_some_and(|said| !said.features.contains(CLUSTER_RECORD))
+}
+
+/// Answers the other members from now on.
+pub fn serve(node: &Arc<NodeCore>) {
+    let weak = Arc::downgrade(node);
+    node.calls.answer(SERVICE, move |_, answer| {
+        let json = weak.upgrade().and_then(|node| serde_json::to_string(&Condition::of(&node)).ok());
+        json.and_then(|json| codec::encode(&json).ok()).map(answer);
+    });
+}
+
+/// The conditions of the members that answer, this node included.
+pub(crate) async fn survey(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
+    let view = node.ring.load_full();
+    let members = view.state().members().map(|(member, _)| member);
+    let asked = members.filter(|member| {
+        view.availability(*member) != Availability::Down && !is_of_earlier_release(node, *member)
+    });
+
+    let ask = async |member| {
+        let json: String = node.ask_node(member, SERVICE, &(), ANSWER_WITHIN).await.ok()?;
+        Some((member, serde_json::from_str(&json).ok()?))
+    };
+    join_all(asked.map(&ask)).await.into_iter().flatten().collect()
+}

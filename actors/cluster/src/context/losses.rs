@@ -1,0 +1,166 @@
+//! Keys that are lost on all their replicas: finds them, records them for the cluster, and refuses requests for them.
+//! Core has the [rule](ringwork_core::internal::losses).
+
+use crate::context::cluster_record::{self, Record, has_other_copies};
+use crate::context::condition::is_of_earlier_release;
+use crate::context::metadata::change_here;
+use crate::context::node_core::NodeCore;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::losses::{LostRanges, Missing, lost_ranges, ranges_of, replicas_of};
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::preflist::PreflistEntry;
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_core::wire::{Wire, codec};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name under which nodes answer. No module can have it.
+const SERVICE: &str = "-missing";
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+struct Question(Vec<Partition>);
+
+/// What each of those partitions has lost. One that the node does not hold is left out.
+#[derive(Default, Serialize, Deserialize)]
+struct Answer(BTreeMap<Partition, Missing>);
+
+impl Wire for Question {}
+impl Wire for Answer {}
+
+/// What the partitions of this node have lost.
+pub(crate) fn missing_here(node: &NodeCore) -> BTreeMap<Partition, Missing> {
+    let view = node.ring.load();
+    // A node without other copies runs with damage only if its operator has accepted that.
+    node.generations.missing(view.state(), node.id, has_other_copies(view.state(), node.id, node.copies()))
+}
+
+/// Answers the other members from now on.
+pub fn serve(node: &Arc<NodeCore>) {
+    let weak = Arc::downgrade(node);
+    node.calls.answer(SERVICE, move |question, answer| {
+        let (Some(node), Ok(Question(partitions))) = (weak.upgrade(), codec::decode(&question)) else {
+            return;
+        };
+        let view = node.ring.load();
+        let missing = missing_here(&node);
+
+        let held =
+            partitions.into_iter().filter(|partition| view.state().holder(*partition) == Some(node.id));
+        let found = held.map(|partition| (partition, missing.get(&partition).cloned().unwrap_or_default()));
+        let _ = codec::encode(&Answer(found.collect())).map(answer);
+    });
+}
+
+async fn ask(node: &NodeCore, holder: NodeId, partitions: Vec<Partition>, within: Duration) -> Answer {
+    // An earlier release cannot tell, and must not hold up a rebuild.
+    if is_of_earlier_release(node, holder) {
+        return Answer(partitions.into_iter().map(|partition| (partition, Missing::default())).collect());
+    }
+    node.ask_node(holder, SERVICE, &Question(partitions), within).await.unwrap_or_default()
+}
+
+/// Whether a read that only these incomplete primaries have answered may lack all that was stored.
+pub(crate) fn have_all_lost<'a>(
+    node: &'a NodeCore,
+    module: &'a str,
+    mut primaries: Vec<PreflistEntry>,
+    within: Duration,
+) -> BoxFuture<'a, bool> {
+    Box::pin(async move {
+        // This node answers at once, and then the others are usually not asked.
+        primaries.sort_by_key(|entry| entry.node != node.id);
+        let ask =
+            |entry: PreflistEntry| ask(node, entry.node, vec![entry.partition], within.min(ANSWER_WITHIN));
+        let mut answers = FuturesUnordered::from_iter(primaries.into_iter().map(ask));
+
+        let mut has_lost = false;
+        while let Some(Answer(answer)) = answers.next().await {
+            if answer.values().any(|missing| !missing.includes(module)) {
+                return false;
+            }
+            has_lost |= !answer.is_empty();
+        }
+        has_lost
+    })
+}
+
+/// Asks the other replicas of these partitions, and records the ranges that all have lost. Returns whether the
+/// partitions may count as complete: nothing is in doubt, and the members that are up refuse what is lost.
+pub(crate) async fn examine(node: &NodeCore, partitions: &[Partition]) -> bool {
+    let modules = &node.record().own.durable_modules;
+    let mut missing = missing_here(node);
+    missing.retain(|partition, _| partitions.binary_search(partition).is_ok());
+    if missing.is_empty() || modules.is_empty() || planted(Mutant::ServeLostAsEmpty) {
+        return true;
+    }
+
+    let state = node.ring.load().state().clone();
+    let size = state.size();
+    let copies = node.copies();
+    let ranges =
+        BTreeSet::from_iter(missing.keys().flat_map(|partition| ranges_of(size, *partition, copies)));
+    let replicas = BTreeSet::from_iter(ranges.iter().flat_map(|range| replicas_of(size, *range, copies)));
+
+    let mut by_holder: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+    for replica in &replicas {
+        by_holder.entry(state.holder(*replica).unwrap_or(node.id)).or_default().push(*replica);
+    }
+    let questions =
+        by_holder.into_iter().map(|(holder, partitions)| ask(node, holder, partitions, ANSWER_WITHIN));
+    missing.extend(futures_util::future::join_all(questions).await.into_iter().flat_map(|answer| answer.0));
+
+    // A replica that has not answered may have lost everything, too.
+    let lost = lost_ranges(size, copies, modules, &missing);
+    replicas.into_iter().for_each(|replica| _ = missing.entry(replica).or_insert(Missing::Everything));
+    let is_certain = lost == lost_ranges(size, copies, modules, &missing);
+
+    (lost.is_empty() || record(node, lost).await && is_known_to_all(node)) && is_certain
+}
+
+/// Returns whether the ranges are in this node's record.
+async fn record(node: &NodeCore, lost: LostRanges) -> bool {
+    let recorded = change_here(node, move |metadata, at| {
+        let mut known = Record::of(metadata).unwrap_or_default().lost;
+        for (module, ranges) in lost {
+            let known = known.remove(&module).unwrap_or_default();
+            if !ranges.is_subset(&known) {
+                let partitions = Vec::from_iter(ranges.difference(&known).map(|range| range.0));
+                tracing::error!(module, ?partitions, "data is lost on all replicas; see docs/failures.md");
+                cluster_record::put_lost(metadata, &module, &(&known | &ranges), at)?;
+            }
+        }
+        Ok(())
+    });
+    recorded.await.inspect_err(|refusal| tracing::warn!(%refusal, "cannot record a loss of data")).is_ok()
+}
+
+/// A member that is down compares its metadata with the others' when it starts.
+fn is_known_to_all(node: &NodeCore) -> bool {
+    let view = node.ring.load();
+    let members = view.state().members().map(|(member, _)| member);
+    let up = Vec::from_iter(members.filter(|member| view.availability(*member) != Availability::Down));
+    node.metadata.current().behind(&up).is_empty()
+}
+
+/// The refusal of a request to a module, if one of the ranges that it needs is lost.
+#[inline]
+pub fn refusal(node: &NodeCore, module: &str, needs: &dyn Fn(Partition) -> bool) -> Option<Refusal> {
+    if node.record().has_losses() { recorded_refusal(node, module, needs) } else { None }
+}
+
+#[cold]
+fn recorded_refusal(node: &NodeCore, module: &str, needs: &dyn Fn(Partition) -> bool) -> Option<Refusal> {
+    let range = node.record().current().lost.get(module)?.iter().copied().find(|range| needs(*range))?;
+    Some(Refusal::Unavailable(format!(
+        "data of {module} in partition {} is lost on all replicas. Restore a backup, and then run 'ringwork \
+         accept-loss'",
+        range.0
+    )))
+}

@@ -1,0 +1,255 @@
+//! Whether a node may stop, and what the cluster has lost. Both come from the present answers of all members.
+
+use crate::cluster::administration::AdministrationRefusal;
+use crate::cluster::compatibility::dormant_text;
+use crate::context::cluster_record::{self, Record};
+use crate::context::condition::{self, Condition};
+use crate::context::metadata;
+use crate::context::node_core::NodeCore;
+use ringwork_core::cluster::membership::{Before, ClusterState, Status};
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::NodeId;
+use ringwork_core::internal::copies::Step;
+use ringwork_core::internal::losses::{LostRanges, lost_ranges, replicas_of};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// For this long after a start, a member that seems down may only not have been heard yet.
+const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(10);
+
+type Conditions = BTreeMap<NodeId, Condition>;
+
+/// Whether any one node may stop now.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct Safety {
+    /// True if there is no obstacle.
+    pub safe: bool,
+    /// Why no node should stop, in words.
+    pub obstacles: Vec<String>,
+    /// For each module, the partitions whose keys have lost data on all their replicas.
+    pub lost: BTreeMap<String, Vec<u16>>,
+    /// How members differ from the cluster in their program or their number of copies, each with whether that needs
+    /// action now.
+    pub differences: Vec<(bool, String)>,
+}
+
+impl Safety {
+    /// Asks all members.
+    pub async fn of(node: &NodeCore) -> Self {
+        let conditions = condition::survey(node).await;
+        let state = node.ring.load().state().clone();
+        let lost = numbered(all_losses(node, &conditions));
+
+        let mut obstacles =
+            Vec::from_iter(lost.iter().map(|(module, partitions)| loss_text(module, partitions)));
+        obstacles.extend(obstacles_of_members(node, &state, &conditions));
+        obstacles.extend(raise(node, &state, &conditions));
+        obstacles.extend(lack_of_copies(node, &state));
+
+        Self {
+            safe: obstacles.is_empty(),
+            obstacles,
+            lost,
+            differences: differences(node, &state, &conditions),
+        }
+    }
+}
+
+/// What keeps the cluster from being settled, apart from transfers. It asks no other node.
+pub fn unsettled_by(node: &NodeCore) -> Option<String> {
+    if let Some((module, partitions)) = numbered(node.record().current().lost.clone()).pop_first() {
+        return Some(format!("{}; see 'ringwork doctor'", loss_text(&module, &partitions)));
+    }
+
+    let is_raise_due = node.quorum.n_val > node.copies() && node.ring.load().state().members().count() == 1;
+    let is_raising = is_raise_due || node.record().copies().step != Step::Done;
+    is_raising.then(|| "the number of copies is being raised, which needs all members".to_owned())
+}
+
+/// Describes the loss of one module.
+pub fn loss_text(module: &str, partitions: &[u16]) -> String {
+    let plural = if partitions.len() == 1 { "" } else { "s" };
+    format!("data of {module} is lost on all replicas in {} partition{plural}", partitions.len())
+}
+
+fn numbered(lost: LostRanges) -> BTreeMap<String, Vec<u16>> {
+    lost.into_iter().map(|(module, ranges)| (module, ranges.iter().map(|range| range.0).collect())).collect()
+}
+
+/// The recorded losses, and those that no node has recorded yet.
+fn all_losses(node: &NodeCore, conditions: &Conditions) -> LostRanges {
+    let missing = conditions.values().flat_map(|condition| condition.missing.iter().cloned()).collect();
+    let mut lost =
+        lost_ranges(node.ring.load().size(), node.copies(), &node.record().own.durable_modules, &missing);
+    for (module, ranges) in &node.record().current().lost {
+        lost.entry(module.clone()).or_default().extend(ranges);
+    }
+    lost
+}
+
+fn admitted(state: &ClusterState) -> impl Iterator<Item = NodeId> {
+    let is_waiting = |status| matches!(status, Status::Joining | Status::Down(Before::Joining));
+    state.members().filter(move |(_, member)| !is_waiting(member.status())).map(|(member, _)| member)
+}
+
+/// Members that do not answer come first, because the others often wait for them.
+fn obstacles_of_members(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<String> {
+    let behind = state.waiting_for(state.stamp());
+    let mut obstacles = Vec::new();
+    for member in admitted(state).filter(|member| !conditions.contains_key(member)) {
+        let why = match node.ring.load().availability(member) {
+            Availability::Down => "is down",
+            // Of an earlier release there is only its last gossip.
+            Availability::Up if condition::is_of_earlier_release(node, member) => {
+                if !behind.contains(&member) {
+                    continue;
+                }
+                "is catching up"
+            }
+            _ => "does not answer",
+        };
+        obstacles.push(format!("{} {why}", state.name_of(member)));
+    }
+
+    for (member, condition) in admitted(state).filter_map(|member| Some((member, conditions.get(&member)?))) {
+        obstacles
+            .extend(condition.obstacles.iter().map(|why| format!("at {}, {why}", state.name_of(member))));
+    }
+    obstacles
+}
+
+/// Describes a raise of the number of copies that is under way, or is about to begin.
+fn raise(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Option<String> {
+    let configured = |member| conditions.get(&member).map_or(0, |condition| condition.configured_copies);
+    let wanted = state.members().map(|(member, _)| configured(member)).min()?;
+
+    // The member that has heard least decides.
+    let copies =
+        conditions.values().filter_map(|condition| condition.copies).min().unwrap_or(*node.record().copies());
+    let copies = if copies.step == Step::Done { copies.next(wanted) } else { copies };
+    (copies.step != Step::Done).then(|| {
+        format!(
+            "the number of copies is being raised from {} to {}, which needs all members",
+            copies.before, copies.written
+        )
+    })
+}
+
+fn lack_of_copies(node: &NodeCore, state: &ClusterState) -> Option<String> {
+    let is_on_one_node = |range| {
+        replicas_of(state.size(), range, node.copies())
+            .all(|replica| state.holder(replica) == state.holder(range))
+    };
+    let range = state.size().partitions().find(|range| is_on_one_node(*range))?;
+
+    let advice = match () {
+        () if node.copies() == 1 => "raise quorum.n_val",
+        () if state.pending().next().is_some() => "wait until the partitions have moved",
+        () if admitted(state).count() < state.members().count() => {
+            "admit the joining nodes with 'ringwork cluster plan' and 'commit'"
+        }
+        () => "join more nodes",
+    };
+    Some(format!("{} has the only copies of some keys: {advice}", state.name_of(state.holder(range)?)))
+}
+
+fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<(bool, String)> {
+    let record = node.record().current();
+    let raise = raise(node, state, conditions);
+    let copies = node.copies_written();
+
+    let mut found = Vec::new();
+    for (member, condition) in conditions {
+        let name = state.name_of(*member);
+        if let Some(lack) = condition.program.lack_of(&record.program) {
+            found.push((true, format!("the program of {name} lacks {lack}, which other members run")));
+        }
+        found.extend(condition.dormant_modules.iter().map(|module| (false, dormant_text(&name, module))));
+
+        let configured = condition.configured_copies;
+        if configured != copies && raise.is_none() {
+            // Without a record, each member follows its own setting.
+            let text = format!(
+                "{name} has quorum.n_val = {configured}, and the cluster keeps {copies} until all members agree"
+            );
+            found.push((record.copies.is_none(), text));
+        }
+    }
+    found.extend(raise.map(|text| (false, text)));
+    found
+}
+
+/// This node's part of [`Safety`], for a readiness probe: why it is not back in service since its start. Once it is, it
+/// stays so, because the failure of another node must not take it out.
+pub async fn obstacle_since_start(node: &NodeCore) -> Option<String> {
+    let is_waived = &node.completeness.is_catching_up_waived;
+    if condition::has_caught_up(node) || is_waived.load(Ordering::Relaxed) {
+        return None;
+    }
+
+    if cannot_be_helped(node).await {
+        is_waived.store(true, Ordering::Relaxed);
+        return None;
+    }
+    condition::backlog(node)
+}
+
+/// Whether waiting could keep the whole cluster out of service: all nodes have started together, or one stays down.
+async fn cannot_be_helped(node: &NodeCore) -> bool {
+    let view = node.ring.load_full();
+    let members = Vec::from_iter(admitted(view.state()));
+    let up = members.iter().filter(|member| view.availability(**member) != Availability::Down).count();
+    let waited_for = view.state().members().filter(|(_, member)| member.status().is_waited_for()).count();
+
+    // Without a majority in sight it may be this node that is cut off, for example by a wrong setting.
+    if 2 * up <= waited_for || node.is_outside() {
+        return false;
+    }
+    let uptime = node.clock.moment();
+    if up < members.len() {
+        return uptime > MEMBERS_HEARD_WITHIN;
+    }
+
+    // The probe needs no login, so it must not cause more than a few messages.
+    if node.completeness.waiver_asked_in_second.swap(uptime.as_secs(), Ordering::Relaxed) == uptime.as_secs()
+    {
+        return false;
+    }
+    let conditions = condition::survey(node).await;
+    members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up))
+}
+
+/// Serves the lost keys again, with what is left of them. Returns the partitions of each module.
+pub async fn accept_loss(node: &NodeCore) -> Result<BTreeMap<String, Vec<u16>>, AdministrationRefusal> {
+    metadata::catch_up(node).await;
+    let conditions = condition::survey(node).await;
+    let lost = all_losses(node, &conditions);
+    if lost.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    // Such a node would record the loss again.
+    if let Some((member, _)) = conditions.iter().find(|(_, condition)| !condition.missing.is_empty()) {
+        let detail = format!(
+            "{} still collects what is left of its data, for which all members must be up. Try again when 'ringwork \
+             handoff status' shows no repair there",
+            node.name_of(*member)
+        );
+        return Err(AdministrationRefusal::new("still-rebuilding", detail));
+    }
+
+    let accepted = lost.clone();
+    let changed = metadata::change(node, move |metadata, at| {
+        for (module, mut ranges) in Record::of(metadata).unwrap_or_default().lost {
+            ranges.retain(|range| accepted.get(&module).is_none_or(|accepted| !accepted.contains(range)));
+            cluster_record::put_lost(metadata, &module, &ranges, at)?;
+        }
+        Ok(())
+    });
+    changed.await?;
+    tracing::warn!(modules = ?lost.keys(), "an operator has accepted a loss of data");
+    Ok(numbered(lost))
+}

@@ -1,0 +1,73 @@
+//! `start --salvage`: a new, single node that serves what can be read in the `store.damaged` of another data
+//! directory. The usual commands then export or back up that data. The other directory is only read.
+
+use crate::node::{DataLocation, NodeOptions};
+use ringwork_cluster::cluster::{metadata_manager, ring_manager};
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::store::{KeyspaceId, Store};
+use ringwork_platform::files::io_error;
+use ringwork_store::engine::kept;
+use ringwork_store::start_error::StartError;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+/// It keeps later starts from running the salvaged timers and effects, which the real cluster has run.
+pub(super) const FILE: &str = "salvaged";
+/// The namespaces of the metadata without which objects and documents cannot be read begin like this.
+const DEFINITIONS: [&str; 2] = ["kv-", "search-"];
+
+/// What was found in the other directory.
+pub(super) struct Salvage {
+    trees: Vec<(KeyspaceId, PathBuf)>,
+    definitions: Metadata,
+}
+
+impl Salvage {
+    /// Checks both directories, and gives the new node the ring size of the other.
+    pub(super) fn prepare(source: &Path, options: &mut NodeOptions) -> Result<Self, StartError> {
+        let refused = |why: &str| StartError::Mismatch(format!("--salvage {}: {why}", source.display()));
+        let target = match &options.keep {
+            DataLocation::Directory { path, .. } if !path.join("identity").exists() => path,
+            _ => return Err(refused("it needs a new data directory; name one with --data-dir")),
+        };
+        if options.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty()) {
+            return Err(refused("the node must stay alone; start it without --join and cluster.seeds"));
+        }
+
+        let trees = kept::trees(&source.join("store"));
+        if trees.is_empty() {
+            return Err(refused(
+                "no tables were set aside there; name the data directory that has store.damaged",
+            ));
+        }
+        let state = ring_manager::file::read(&source.join("ring"))?
+            .ok_or_else(|| refused("its file 'ring' is missing"))?;
+        let metadata = metadata_manager::file::load(&Some(source.join("metadata")), state.cluster())?;
+
+        fs::create_dir_all(target)
+            .and_then(|()| File::create(target.join(FILE))?.sync_all())
+            .map_err(io_error(target))?;
+        options.ring_size = state.size();
+        let definitions = metadata.only(|name| DEFINITIONS.iter().any(|prefix| name.starts_with(prefix)));
+        Ok(Self { trees, definitions })
+    }
+
+    /// Fills the new node. It then treats the rows as after a loss that an operator has accepted.
+    pub(super) fn load(
+        self,
+        store: &dyn Store,
+        metadata: &mut Metadata,
+        node: NodeId,
+        now_ms: u64,
+    ) -> Result<(), StartError> {
+        let rows = kept::load(self.trees, store)?;
+        metadata.take_over(&self.definitions, metadata.begin_life(node, HybridTime::at_ms(now_ms)));
+        tracing::warn!(
+            rows,
+            "this node serves salvaged rows, which may be old. It runs no timers, effects or workflows"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! The routes of `ringwork wait safe` and `ringwork accept-loss`.
+
+use actix_web::web::{self, Payload};
+use actix_web::{HttpRequest, HttpResponse};
+use ringwork_cluster::operator::safety::{self, Safety};
+use ringwork_http::front::changes::{answer, nothing};
+use ringwork_http::front::input::Query;
+use ringwork_http::front::{AppState, Problem, only_get};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// `GET` answers with [`Safety`].
+pub const PATH: &str = "/admin/safety";
+/// `POST` answers with [`AcceptedLoss`].
+pub const ACCEPT_PATH: &str = "/admin/accept-loss";
+
+/// What is served again.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct AcceptedLoss {
+    /// For each module, the partitions whose keys have lost data.
+    pub lost: BTreeMap<String, Vec<u16>>,
+}
+
+pub(super) fn routes(config: &mut web::ServiceConfig) {
+    let others = async |request: HttpRequest| Problem::method(request.method().as_str(), "POST").response();
+    config.service(only_get(PATH, web::get().to(show)));
+    config.service(web::resource(ACCEPT_PATH).post(accept).default_service(web::to(others)));
+}
+
+async fn show(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
+    match Query::parse_only(&request, &[]) {
+        Ok(_) => HttpResponse::Ok().json(Safety::of(&state.core).await),
+        Err(problem) => problem.response(),
+    }
+}
+
+async fn accept(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let accepted = async {
+        nothing(&state, &request, payload).await?;
+        Ok(AcceptedLoss { lost: safety::accept_loss(&state.core).await.map_err(super::admin::refused)? })
+    };
+    answer(accepted.await)
+}
