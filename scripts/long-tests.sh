@@ -15,6 +15,7 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh
   scripts/sim.sh --mutants
   scripts/scale.sh
+  LOSS_SEEDS=0..500 cargo test --workspace --test losses
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork --example two_modules
@@ -25,4 +26,7 @@ if [ $# -eq 0 ]; then
   tests/clients/nginx
 fi
 cargo build --workspace --profile test --config .cargo/optimized.toml --features entities --example bank
+if [ $# -eq 0 ]; then
+  for drill in sweep growth; do "tests/drills/$drill.py" "${CARGO_TARGET_DIR:-target}/debug/examples/bank"; done
+fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"

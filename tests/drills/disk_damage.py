@@ -36,14 +36,14 @@ def files_of(node: Node, kind: str) -> list[Path]:
     return paths
 
 
-def damage_file(path: Path, chance: random.Random) -> str:
+def damage_file(path: Path, chance: random.Random, how: str = "") -> str:
     if path.is_dir():
         shutil.rmtree(path)
         return "removed"
 
     content = path.read_bytes()
     used = len(content.rstrip(b"\0") if path.suffix == ".wal" else content)
-    how = chance.choice(["flip", "zero", "cut", "remove"])
+    how = how or chance.choice(["flip", "zero", "cut", "remove"])
     if how == "remove" or not used:
         path.unlink()
         return "removed"

@@ -553,6 +553,24 @@ fn past_a_limit_nothing_changes() {
 }
 
 #[test]
+fn a_key_that_is_created_again_has_no_old_events() {
+    passes(1, async |cluster| {
+        let calls = cluster.at(1, async |client| {
+            for (token, also) in [(1, vec![]), (2, vec![Also::Delete]), (3, vec![])] {
+                client.at(KEY).change(token, also).await.unwrap().unwrap();
+            }
+
+            let first_after = async |id| client.entities::<Probe>().follow(KEY, Some(id)).await?.next().await;
+            for id in [0, 1] {
+                assert!(matches!(first_after(id).await, Err(EntityError::Behind { newest: 3, .. })));
+            }
+            assert_eq!(first_after(2).await.unwrap().parse::<u64>().unwrap(), 3);
+        });
+        calls.await.unwrap();
+    });
+}
+
+#[test]
 fn too_many_followers_are_refused() {
     passes(1, async |cluster| {
         let calls = cluster.at(1, async |client| {

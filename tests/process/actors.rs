@@ -5,13 +5,16 @@ use ringwork_sim::runs::scaled;
 use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::load::SetOnDrop;
-use ringwork_test_support::node::Launch;
+use ringwork_test_support::node::{Launch, program};
 use ringwork_test_support::steps::commit;
 use ringwork_test_support::wait::{PATIENCE, wait_until};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -94,21 +97,65 @@ type Reports = Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>;
 fn webhook(reports: Reports) -> &'static str {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
-    let serve = move |stream: TcpStream| {
-        let mut reader = BufReader::new(&stream);
-        let head: Vec<String> =
-            reader.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-        let header = |name| head.iter().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
-        let mut body = vec![0; header("content-length: ")?.parse().ok()?];
-        reader.read_exact(&mut body).ok()?;
-
-        let auction =
-            ringwork_test_support::node::text(&serde_json::from_slice::<Value>(&body).ok()?["auction"]);
-        reports.lock().unwrap().entry(auction).or_default().insert(header("idempotency-key: ")?);
-        (&stream).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").ok()
-    };
-    std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(stream)));
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|stream| _ = take_report(stream, &reports))
+    });
     url.leak()
+}
+
+fn take_report(mut stream: impl Read + Write, reports: &Reports) -> Option<()> {
+    let mut reader = BufReader::new(&mut stream);
+    let head: Vec<String> =
+        reader.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+    let header = |name| head.iter().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+    let mut body = vec![0; header("content-length: ")?.parse().ok()?];
+    reader.read_exact(&mut body).ok()?;
+
+    let auction = ringwork_test_support::node::text(&serde_json::from_slice::<Value>(&body).ok()?["auction"]);
+    reports.lock().unwrap().entry(auction).or_default().insert(header("idempotency-key: ")?);
+    stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").ok()
+}
+
+/// The same webhook behind TLS, with a directory of `cert create`.
+fn secure_webhook(certificates: &Path, reports: Reports) -> &'static str {
+    let chain = vec![CertificateDer::from_pem_file(certificates.join("certificate.pem")).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(certificates.join("key.pem")).unwrap();
+    #[allow(deprecated)] // the program has only one cryptography provider
+    let builder = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = Arc::new(builder.with_single_cert(chain, key).unwrap());
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}/", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let connection = rustls::ServerConnection::new(config.clone()).unwrap();
+            take_report(rustls::StreamOwned::new(connection, stream), &reports);
+        }
+    });
+    url.leak()
+}
+
+#[test]
+fn an_effect_reaches_an_https_server_only_if_it_trusts_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let created = program().args(["cert", "create", "partner=127.0.0.1"]).current_dir(&directory).output();
+    assert!(created.unwrap().status.success());
+    let certificates = directory.path().join("certificates/partner");
+    let reports = Reports::default();
+    let launch = Launch::new(&directory.path().join("data")).by(&example("auction")).set(&SETTINGS);
+    let launch = launch.variable("AUCTION_WEBHOOK", secure_webhook(&certificates, reports.clone()));
+
+    let node = launch.attempt().unwrap();
+    assert_eq!(node.ask("POST", "/auctions/vase", r#"{"Open": {"seconds": 1}}"#).status, 200);
+    wait_until("the certificate is refused", || {
+        node.ask("GET", "/admin/outbox", "").body.contains("certificate")
+    });
+    assert!(reports.lock().unwrap().is_empty());
+    node.stop();
+
+    let authority = certificates.join("authority.pem").display().to_string();
+    let _node = launch.variable("SSL_CERT_FILE", authority.leak()).attempt().unwrap();
+    wait_until("the sale is reported", || reports.lock().unwrap().contains_key("vase"));
 }
 
 #[test]

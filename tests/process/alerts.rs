@@ -20,7 +20,7 @@ fn value_in(text: &str, name: &str, labels: &str) -> f64 {
     wanted.map(|(_, value)| value.parse::<f64>().unwrap()).sum()
 }
 
-fn metric(node: &RunningNode, name: &str, labels: &str) -> f64 {
+pub(crate) fn metric(node: &RunningNode, name: &str, labels: &str) -> f64 {
     value_in(&node.ask("GET", "/metrics", "").body, name, labels)
 }
 

@@ -72,3 +72,31 @@ fn commands_watch_and_fail_in_json() {
     assert_eq!(BufReader::new(watch.stdout.take().unwrap()).lines().take(2).count(), 2);
     assert!(watch.wait().unwrap().success());
 }
+
+#[test]
+fn a_url_is_refused_in_place_of_a_path() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    let empty = tempfile::tempdir().unwrap();
+
+    for line in [
+        "backup s3://bucket/x",
+        "restore gs://bucket/x",
+        "start --data-dir s3://bucket/x",
+        "start --config file:///a.toml",
+        "cert create n1=127.0.0.1 --out S3://bucket/x",
+    ] {
+        let mut command = ringwork_test_support::node::program();
+        let output = command
+            .args(line.split(' '))
+            .env("RINGWORK_NODE", node.url())
+            .current_dir(&empty)
+            .output()
+            .unwrap();
+        assert!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("URL"),
+            "{line}: {output:?}"
+        );
+        assert_eq!(std::fs::read_dir(&empty).unwrap().count(), 0, "{line}");
+    }
+}

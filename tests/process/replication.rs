@@ -28,18 +28,18 @@ fn two_nodes(settings: &[&str]) -> (TempDir, [RunningNode; 2]) {
 }
 
 /// Runs a command. The error is all that it has printed.
-fn attempt(node: &RunningNode, line: &str) -> Result<String, String> {
+pub(crate) fn attempt(node: &RunningNode, line: &str) -> Result<String, String> {
     let output = node.run(&Vec::from_iter(line.split(' ')));
     let [printed, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     if output.status.success() { Ok(printed) } else { Err(printed + &errors) }
 }
 
-fn run(node: &RunningNode, line: &str) -> String {
+pub(crate) fn run(node: &RunningNode, line: &str) -> String {
     attempt(node, line).unwrap()
 }
 
 #[track_caller]
-fn refused(node: &RunningNode, line: &str, words: &str) {
+pub(crate) fn refused(node: &RunningNode, line: &str, words: &str) {
     let error = attempt(node, line).unwrap_err();
     assert!(error.contains(words), "{error}");
 }

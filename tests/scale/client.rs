@@ -100,7 +100,8 @@ impl Client {
         }
     }
 
-    pub(crate) async fn read(&self, Record { kind, key, .. }: &Record) -> Outcome<String> {
+    /// The text, and whether the answer is marked as degraded.
+    pub(crate) async fn read(&self, Record { kind, key, .. }: &Record) -> Outcome<(String, bool)> {
         match kind {
             Kind::Chat => {
                 let query =
@@ -110,11 +111,12 @@ impl Client {
                     .key(key.as_bytes())
                     .read(ChatCommand::Page(query))
                     .await?
-                    .map(|read| read.reply)
+                    .map(|read| (read.reply, read.degraded))
                 {
-                    Ok(ChatReply::Page(page)) => {
-                        Ok(page.items.iter().filter_map(|it| Some(&*it.content()?.text)).collect())
-                    }
+                    Ok((ChatReply::Page(page), degraded)) => Ok((
+                        page.items.iter().filter_map(|it| Some(&*it.content()?.text)).collect(),
+                        degraded,
+                    )),
                     other => Err(format!("{other:?}").into()),
                 }
             }
@@ -124,9 +126,11 @@ impl Client {
                     self.kv.bucket_props("default", b"b")?,
                 );
                 let got = self.kv.get(&Request::new(&name, &props)).await?;
-                Ok(got.object.siblings().map(|it| String::from_utf8_lossy(&it.content.value)).collect())
+                let text =
+                    got.object.siblings().map(|it| String::from_utf8_lossy(&it.content.value)).collect();
+                Ok((text, got.degraded))
             }
-            Kind::Entity => Ok(self.notes.at(key).text().await?),
+            Kind::Entity => Ok((self.notes.at(key).text().await?, false)),
         }
     }
 

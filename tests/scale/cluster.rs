@@ -125,8 +125,10 @@ impl Cluster {
     }
 
     pub(crate) async fn check(&self, node: u16, record: Record) {
-        let (text, record) =
-            self.at(node, async |client| (client.read(&record).await, record)).await.unwrap();
+        let (text, record) = self
+            .at(node, async |client| (client.read(&record).await.map(|(text, _)| text), record))
+            .await
+            .unwrap();
         assert_eq!(text.map_err(|error| error.to_string()), Ok(record.text()), "{record:?} at n{node}");
     }
 

@@ -42,6 +42,7 @@ use read::ReadGather;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::copies::{Copies, Step};
+use ringwork_core::internal::losses::ranges_of;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::vnode::{Item, Merged, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -212,7 +213,15 @@ impl<V: Vnode> Service<V> {
         command: &V::Command,
         within: Duration,
     ) -> Result<V::Reply, ReadFailure> {
-        let deadline = self.0.node.clock.moment().saturating_add(within);
+        let node = &self.0.node;
+        let is_there = |range| {
+            ranges_of(node.ring.load().size(), entry.partition, node.copies()).any(|own| own == range)
+        };
+        if let Some(refusal) = losses::refusal(node, V::SERVICE, &is_there) {
+            return Err(ReadFailure::Refused(refusal));
+        }
+
+        let deadline = node.clock.moment().saturating_add(within);
         match tokio::time::timeout(
             within,
             self.run_at(entry, entry.into(), Ask::Run(command), deadline, false),
@@ -329,7 +338,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         // A vnode on this thread answers at once, so a loop of reads would never let other tasks run.
         consume_budget().await;
         let (rules, deadline) = self.begin()?;
-        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost()) {
+        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost(&rules)) {
             return Ok(Err(ReadFailure::Refused(refusal)));
         }
 
@@ -360,7 +369,9 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 }
                 // The loss may have been recorded during the read.
                 answered => {
-                    return Ok(self.lost().map_or(answered, |refusal| Err(ReadFailure::Refused(refusal))));
+                    return Ok(self
+                        .lost(&rules)
+                        .map_or(answered, |refusal| Err(ReadFailure::Refused(refusal))));
                 }
             };
             let has_moved = matches!(&refusal, Refusal::Unavailable(why) if why == HINTS_MOVED);
@@ -444,9 +455,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
     }
 
     /// The refusal of any request, if the key's data is lost on all its replicas.
-    fn lost(&self) -> Option<Refusal> {
+    fn lost(&self, rules: &Rules) -> Option<Refusal> {
         let node = &self.service.0.node;
-        losses::refusal(node, V::SERVICE, &|range| range == node.ring.load().size().partition_of(&self.hash))
+        losses::refusal_with_copies(node, V::SERVICE, rules.n, &|range| {
+            range == node.ring.load().size().partition_of(&self.hash)
+        })
     }
 
     async fn has_only_asked_lost_replicas(&self, gather: &ReadGather<V>, deadline: Moment) -> bool {
@@ -465,7 +478,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
     }
 
     fn write_quorum(&self, rules: Rules, preflist: &Preflist) -> Result<WriteQuorum, Refusal> {
-        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost()) {
+        if let Some(refusal) = self.service.not_serving().or_else(|| self.lost(&rules)) {
             return Err(refusal);
         }
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&self.key.len()) {

@@ -2,7 +2,6 @@
 //! replicas may lack data ([`completeness`]) or deletions ([`uptime`]).
 
 pub mod completeness;
-pub(crate) mod copies;
 pub(crate) mod losses;
 pub mod membership;
 pub mod metadata;

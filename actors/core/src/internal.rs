@@ -6,7 +6,7 @@ pub use crate::draw::Draw;
 pub use crate::replication::job_owner::JobOwner;
 
 pub mod copies {
-    pub use crate::cluster::copies::*;
+    pub use crate::routing::copies::*;
 }
 
 pub mod losses {

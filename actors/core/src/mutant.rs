@@ -169,7 +169,8 @@ pub enum Mutant {
     TrustCutJournal,
     /// Nothing records how far the journal was synced, so all damage passes for a power loss.
     ForgetSyncedCommits,
-    /// Data that all replicas have lost counts as whole: a partition after its rebuild, a group of entities as a new one.
+    /// Data that all replicas have lost counts as whole: a partition after its rebuild, a group of entities as a new
+    /// one.
     ServeLostAsEmpty,
     /// New replicas are read although they have not fetched the items from before the number of copies was raised.
     RaiseWithoutFilling,

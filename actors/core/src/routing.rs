@@ -2,5 +2,6 @@
 //! command ([`coordination`]).
 
 pub mod coordination;
+pub(crate) mod copies;
 pub mod preflist;
 pub mod quorum;

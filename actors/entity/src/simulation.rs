@@ -145,8 +145,8 @@ impl<E: Entity> Client<E> {
 /// Does what `entities recover --yes` does, and returns the number of groups that were lost.
 #[doc(hidden)]
 pub async fn recover_groups(node: &NodeCore) -> Result<usize, EntityError> {
-let Some(consensus) = Consensus::of(node) else { return Ok(0) };
-Ok(status::recover(&consensus.local, false).await?.len())
+    let Some(consensus) = Consensus::of(node) else { return Ok(0) };
+    Ok(status::recover(&consensus.local, false).await?.len())
 }
 
 /// A simulated cluster that hosts `E`.

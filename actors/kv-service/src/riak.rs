@@ -70,6 +70,9 @@ impl Riak {
         payload: Payload,
         bytes_max: usize,
     ) -> Result<(Bytes, Reserved), Fault> {
+        // The request has its quorums already, so a raise of the number of copies must not end during a slow upload.
+        let _copies = self.store.calls().core().node.record().copies();
+
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
         // Without a Content-Length, the reservation grows as the body arrives.
         let at_once = announced.filter(|length| *length <= bytes_max).unwrap_or_default();

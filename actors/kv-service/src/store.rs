@@ -50,6 +50,7 @@ use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
 use ringwork_core::ids::{Dot, NodeId, ReplicaId};
+use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_platform::time::Moment;
@@ -231,6 +232,7 @@ fn unexpected_reply() -> KvFailure {
 impl KvStore {
     /// Wraps the module's typed service handle.
     pub fn new(calls: Service<Kv>) -> Self {
+        calls.core().node.record().report_own_copies(Kv::SERVICE, directory::own_n_vals);
         Self { statistics: Statistics::of(&calls.core().node), calls }
     }
 

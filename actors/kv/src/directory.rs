@@ -24,6 +24,7 @@ use ringwork_core::limits::METADATA_KEY_BYTES_MAX;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const TYPES: &str = "kv-types";
@@ -235,6 +236,15 @@ pub fn least_n_val_of_type(metadata: &Metadata, bucket_type: &str, n_val: usize)
     let of_buckets = keys.filter_map(|key| least_given(metadata, BUCKETS, key));
     let ever = of_buckets.chain(least_given(metadata, TYPES, bucket_type)).min();
     ever.map_or(now, |least| least.clamp(1, now))
+}
+
+/// The numbers of replicas that active types and buckets have set for themselves.
+#[doc(hidden)]
+pub fn own_n_vals(metadata: &Metadata) -> BTreeSet<usize> {
+    let namespaces = [TYPES, BUCKETS].into_iter().filter_map(|name| find_namespace(metadata, name));
+    let versions = namespaces.flat_map(|entries| entries.versions().map(|(_, _, version)| version));
+    let in_use = versions.filter(|version| version.stage == Stage::Active);
+    in_use.filter_map(|version| Overrides::from_bytes(&version.value).n_val()).collect()
 }
 
 /// Creates a type, or replaces one that is not active yet. It can be activated as soon as every member has it.

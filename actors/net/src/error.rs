@@ -129,6 +129,11 @@ pub enum DialError {
 }
 
 impl DialError {
+    /// Whether the other side has broken off a TLS handshake, as a node without a certificate does.
+    pub(super) fn speaks_no_tls(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if crate::tls::speaks_no_tls(source))
+    }
+
     /// Whether the machine answered that no process listens at the port.
     pub(super) fn nobody_listens(&self) -> bool {
         matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)

@@ -596,6 +596,29 @@ impl Network {
         Ok((welcome, incoming))
     }
 
+    /// Sends a notice to whoever is at an address, and ignores the answer. It must contain nothing secret: even a
+    /// secured node sends it unencrypted if the other has no certificate.
+    #[doc(hidden)]
+    pub async fn notify_stranger(
+        &self,
+        address: &str,
+        family: u16,
+        version: u16,
+        within: Duration,
+        body: Bytes,
+    ) {
+        let transport = &self.0.options.transport;
+        let hello = self.0.hello(Purpose::Guest, None);
+        let mut dialled = greet::dial(transport, address, &hello, within).await;
+        if transport.certificates().is_some() && dialled.as_ref().is_err_and(|error| error.speaks_no_tls()) {
+            dialled = greet::dial(&Transport::tcp(), address, &hello, within).await;
+        }
+
+        if let Ok((socket, buffer, _)) = dialled {
+            let _ = timeout(within, guest::ask(socket, buffer, family, version, within, &body)).await;
+        }
+    }
+
     /// Sends a goodbye to all peers and stops: no connections are accepted or opened any more. Messages that were
     /// queued before are written first. After two seconds at most, all connections are closed.
     pub async fn close(&self) {

@@ -344,7 +344,8 @@ impl Peer {
                 if refused == Some(RefusalReason::NotMember) {
                     self.inner.context.handler.told_unknown(self.spec.node);
                 }
-                if refused == Some(RefusalReason::OtherNode) && channel == Channel::Control {
+                let is_stranger = refused == Some(RefusalReason::OtherNode) || error.speaks_no_tls();
+                if is_stranger && channel == Channel::Control {
                     self.inner.context.handler.found_stranger(self.spec.node);
                 }
                 if error.nobody_listens() {

@@ -158,6 +158,13 @@ impl Searcher {
             if wanted.is_empty() {
                 return Ok(found);
             }
+            let loss_of = |(source, partition): &Part| {
+                losses::refusal(core, &each.get(*source)?.source, &|range| range == *partition)
+            };
+            if let Some(refusal) = wanted.iter().find_map(loss_of) {
+                return Err(SearchFailure::Unavailable(refusal.to_string()));
+            }
+
             let now = core.clock.moment();
             if now >= ends {
                 return Err(if has_waited { not_ready() } else { SearchFailure::TooSlow });

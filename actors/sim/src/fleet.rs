@@ -1,5 +1,5 @@
-//! Up to hundreds of simulated machines in three zones, with the default settings. A script decides what happens to them.
-//! `World` does not suit that: its invariants compare all nodes with each other several times a second.
+//! Up to hundreds of simulated machines in three zones, with the default settings. A script decides what happens to
+//! them. `World` does not suit that: its invariants compare all nodes with each other several times a second.
 
 use crate::clock::MachineClock;
 use crate::disk::{Disk, JournalDamage};

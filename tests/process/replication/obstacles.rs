@@ -128,3 +128,13 @@ fn a_stream_follows_definitions() {
     assert_eq!(lines_after(&west, "search index delete books"), 0);
     assert_eq!(lines_after(&east, "replication copy-definitions west"), 2);
 }
+
+#[test]
+fn a_type_that_the_target_cannot_serve_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let east = super::launch(&directory, "east", &[]).attempt().unwrap();
+    let west = super::launch(&directory, "west", &["quorum.n_val=1"]).attempt().unwrap();
+
+    run(&east, "bucket-type create carts r=2 w=2 --activate");
+    refused(&east, &format!("replication add west {}", west.url()), "carts");
+}

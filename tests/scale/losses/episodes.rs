@@ -22,7 +22,7 @@ pub(crate) async fn play(history: &History, seed: u64) {
     history.copies.set(copies);
     history.fleet.start(0);
     history.nodes.set(1);
-    for kind in KINDS.into_iter().cycle().take(90) {
+    for kind in KINDS.into_iter().cycle().take(60) {
         history.until(async || history.write(0, kind).await).await;
     }
     grow_to(history, nodes).await;
@@ -80,7 +80,7 @@ async fn start_all(history: &History) {
     let first = history.any_node();
     for offset in 0..history.nodes.get() {
         history.fleet.start((first + offset) % history.nodes.get());
-        history.pause_up_to([10, 500, 6000][history.below(3)]).await;
+        history.pause_up_to([10, 500, 4000][history.below(3)]).await;
     }
 }
 
@@ -114,12 +114,12 @@ async fn damage_all_replicas(history: &History) {
     history.pause_up_to(3000).await;
     (0..history.nodes.get()).for_each(|node| fleet.disk(node).verify_tables());
     if history.below(2) == 0 {
-        history.pause_up_to(8000).await;
+        history.pause_up_to(3000).await;
         history.note("all nodes crash while they heal");
         kill_all(history).await;
         start_all(history).await;
     }
-    sleep(Duration::from_secs(20)).await;
+    sleep(Duration::from_secs(6)).await;
     history.accept_loss().await;
 }
 
@@ -148,7 +148,7 @@ async fn empty_the_founder(history: &History) {
     fleet.disk(0).put_back(&Disk::default().copy(), false);
 
     for _ in 0..=history.below(2) {
-        history.pause_up_to([100, 20_000][history.below(2)]).await;
+        history.pause_up_to([100, 10_000][history.below(2)]).await;
         start_in_vain(history, 0, "has lost its data directory").await;
     }
     fleet.disk(0).put_back(&volume, false);

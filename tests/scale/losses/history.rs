@@ -1,21 +1,23 @@
 //! The clients of one run, and what they have been promised.
 
 use crate::client::{Client, KINDS, Kind, Record};
-use ringwork_runtime::node::NodeCore;
 use ringwork::simulation::recover_groups;
 use ringwork_cluster::operator::safety::{self, Safety};
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::internal::Draw;
+use ringwork_runtime::node::NodeCore;
 use ringwork_sim::internal::Fleet;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Part of the message about a read or a list that lacks an acknowledged write.
 pub(crate) const WRONG: &str = "a wrong answer";
 
 const VALUE_BYTES: usize = 20;
+const REQUEST_WITHIN: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(180);
 
@@ -74,19 +76,26 @@ impl History {
         format!("n{node} does not serve: {:?}", self.fleet.ending(node))
     }
 
-    async fn operate<T: 'static, E: ToString + 'static>(&self, node: u16, command: impl AsyncFnOnce(&NodeCore) -> Result<T, E> + 'static) -> Result<T, String> {
-let core = self.fleet.with(node, |node| node.core().clone()).ok_or_else(|| self.absence(node))?;
-let answer = self.fleet.inside(node, async move { command(&core).await }).await;
-answer.ok_or_else(|| self.absence(node))?.map_err(|error| error.to_string())
-}
+    async fn operate<T: 'static, E: ToString + 'static>(
+        &self,
+        node: u16,
+        command: impl AsyncFnOnce(&NodeCore) -> Result<T, E> + 'static,
+    ) -> Result<T, String> {
+        let core = self.fleet.with(node, |node| node.core().clone()).ok_or_else(|| self.absence(node))?;
+        let answer = self.fleet.inside(node, async move { command(&core).await }).await;
+        answer.ok_or_else(|| self.absence(node))?.map_err(|error| error.to_string())
+    }
 
-/// As `ringwork wait safe`, but a cluster with too few nodes or copies to spare one passes, too.
+    /// As `ringwork wait safe`, but a cluster with too few nodes or copies to spare one passes, too.
     pub(crate) async fn wait_safe(&self) {
         let can_spare_one = self.nodes.get() >= 3 && self.copies.get() >= 3;
-        let matters = move |why: &String| can_spare_one || !(why.contains("only copies") || why.contains("voter"));
+        let matters =
+            move |why: &String| can_spare_one || !(why.contains("only copies") || why.contains("voter"));
         for node in 0..self.nodes.get() {
-            let check = async move |core: &NodeCore| Safety::of(core).await.obstacles.into_iter().find(matters).map_or(Ok(()), Err);
-self.until(async || self.operate(node, check).await).await;
+            let check = async move |core: &NodeCore| {
+                Safety::of(core).await.obstacles.into_iter().find(matters).map_or(Ok(()), Err)
+            };
+            self.until(async || self.operate(node, check).await).await;
         }
     }
 
@@ -103,14 +112,39 @@ self.until(async || self.operate(node, check).await).await;
     pub(crate) async fn write(&self, node: u16, kind: Kind) -> Result<(), String> {
         let record =
             Record { kind, key: format!("k{}", self.keys.replace(self.keys.get() + 1)), bytes: VALUE_BYTES };
-        let record = self.at(node, async |client| client.write(&record).await.map(|()| record)).await?;
+        let record = self
+            .at(node, async |client| timeout(REQUEST_WITHIN, client.write(&record)).await?.map(|()| record))
+            .await?;
         self.acknowledged.borrow_mut().push(record);
         Ok(())
     }
 
     async fn has(&self, node: u16, record: &Record) -> Result<bool, String> {
-        let record = record.clone();
-        self.at(node, async move |client| Ok(client.read(&record).await? == record.text())).await
+        let was_cut_off = self.may_lack_a_majority(node);
+        let asked = record.clone();
+        let (text, is_degraded) =
+            self.at(node, async move |client| timeout(REQUEST_WITHIN, client.read(&asked)).await?).await?;
+
+        // A sloppy quorum also answers while the replicas are only down, and says so.
+        let has_it = text == record.text();
+        if !has_it && is_degraded && (was_cut_off || self.may_lack_a_majority(node)) {
+            return Err("most replicas are down".to_owned());
+        }
+        Ok(has_it)
+    }
+
+    /// Whether a node sees so many members as down that they can be half of the replicas of a key.
+    fn may_lack_a_majority(&self, node: u16) -> bool {
+        let lacks = |core: &NodeCore| {
+            let view = core.ring.load();
+            2 * view
+                .state()
+                .members()
+                .filter(|(member, _)| view.availability(*member) == Availability::Down)
+                .count()
+                >= core.copies()
+        };
+        self.fleet.with(node, |node| lacks(node.core())).unwrap_or(true)
     }
 
     async fn read(&self, node: u16, record: &Record) -> Result<(), String> {
@@ -120,8 +154,10 @@ self.until(async || self.operate(node, check).await).await;
 
     async fn list(&self, node: u16, kind: Kind) -> Result<(), String> {
         let count = self.acknowledged.borrow().len();
-        let found =
-            BTreeSet::from_iter(self.at(node, async move |client| client.query(kind, 1 << 20).await).await?);
+        let found = BTreeSet::from_iter(
+            self.at(node, async move |client| timeout(REQUEST_WITHIN, client.query(kind, 1 << 20)).await?)
+                .await?,
+        );
 
         let acknowledged = self.acknowledged.borrow();
         let missing =
@@ -138,7 +174,7 @@ self.until(async || self.operate(node, check).await).await;
     /// waits does not hold up the others.
     pub(crate) async fn load(&self) {
         let client = async |kind| loop {
-            self.pause_up_to(200).await;
+            self.pause_up_to(300).await;
             let _running = self.requests.read().await;
             let _ = self.request(self.any_node(), kind).await;
         };
@@ -185,17 +221,20 @@ self.until(async || self.operate(node, check).await).await;
                 .await;
 
         let node = self.any_node();
-        let lost = self.until(async || self.operate(node, async |core| safety::accept_loss(core).await).await).await;
-let groups = self.until(async || self.operate(node, async |core| recover_groups(core).await).await).await;
-self.note(&format!("accepted: {lost:?}, and {groups} groups"));
-self.wait_safe().await;
+        let lost =
+            self.until(async || self.operate(node, async |core| safety::accept_loss(core).await).await).await;
+        let groups =
+            self.until(async || self.operate(node, async |core| recover_groups(core).await).await).await;
+        self.note(&format!("accepted: {lost:?}, and {groups} groups"));
+        self.wait_safe().await;
 
         for (record, read) in records.into_iter().zip(reads) {
             if self.until(async || self.has(node, &record).await).await {
                 self.acknowledged.borrow_mut().push(record);
             } else {
                 let is_reported = if record.kind == Kind::Entity { groups > 0 } else { !lost.is_empty() };
-assert!(read.is_err() && is_reported,
+                assert!(
+                    read.is_err() && is_reported,
                     "{WRONG}: {record:?} is gone, and no loss was reported"
                 );
             }

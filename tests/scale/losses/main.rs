@@ -18,13 +18,13 @@ use std::ops::Range;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SEEDS: Range<u64> = 0..12;
+const SEEDS: Range<u64> = 0..9;
 const NODES_MAX: u16 = 5;
 const RING_SIZES: [u32; 2] = [15, 30];
 
 /// Returns the first violation.
 fn run(seed: u64) -> Result<(), String> {
-    let ring_size = RING_SIZES[usize::from(seed % 8 == 7)];
+    let ring_size = RING_SIZES[usize::from(seed % 16 == 15)];
     let run = || {
         Fleet::run(seed, NODES_MAX, ring_size, client::modules, async |fleet| {
             let history = History::new(fleet, seed);

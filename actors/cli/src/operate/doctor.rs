@@ -177,7 +177,7 @@ impl Findings {
 
     fn check_data(&mut self, safety: &Safety, lost_groups: usize) {
         for (module, partitions) in &safety.lost {
-            let advice = "restore a backup, and run 'ringwork accept-loss'; see docs/failures.md";
+            let advice = "'ringwork restore DIR --only module:NAME', then 'ringwork accept-loss'; see docs/failures.md";
             self.add("data", true, loss_text(module, partitions), advice);
         }
         if lost_groups > 0 {

@@ -7,9 +7,9 @@ use ringwork_server::operate::safety::{ACCEPT_PATH, AcceptedLoss, PATH};
 use std::io::Write;
 
 const HELP: &str = "\
-If all replicas of a partition have lost data of a module, requests for its keys fail, so that they do not pass for empty.
-Restore a backup first, if you have one. After this command the keys are served with what is left: a key may be absent,
-or have an earlier value. For entities, use 'entities recover' instead.";
+If all replicas of a partition have lost data of a module, requests for its keys fail, so that they do not seem empty.
+If you have a backup, first run 'ringwork restore DIR --only module:NAME'. After this command the keys are served with
+what is left: a key may be absent, or have an earlier value. For entities, use 'entities recover' instead.";
 
 /// Arguments of `ringwork accept-loss`.
 #[derive(clap::Args)]

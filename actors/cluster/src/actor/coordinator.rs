@@ -272,6 +272,13 @@ impl<A: ActorModule> ActorAt<'_, A> {
             self.request(deadline).merge_all(items).await.map_err(|_| CallError::Unknown)?;
         }
 
+        // Such replies were computed from nothing.
+        if !answers.iter().any(|answer| answer.is_complete)
+            && Box::pin(self.request(deadline).have_primaries_lost_data()).await
+        {
+            return Err(CallError::Unknown);
+        }
+
         let best = answers
             .into_iter()
             .min_by_key(|answer| (!matches!(answer.handled, Handled::Done(_)), !answer.is_complete));

@@ -314,6 +314,7 @@ async fn run_plan_command(
             .warnings
             .extend(objections.iter().map(|objection| format!("a commit is refused: {objection}")));
         status.warnings.extend(compatibility::warnings(node, &state, &plan));
+        status.warnings.extend(compatibility::warning_of_last_copies(node, &plan).await);
 
         if *command == Command::ShownPlan {
             return match state.staging().shown() {

@@ -5,13 +5,15 @@ use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::plan_status::admitted;
 use crate::context::cluster_record::{Program, Record};
 use crate::context::node_core::NodeCore;
-use crate::context::{condition, metadata};
+use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Plan};
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::copies::Step;
+use ringwork_core::internal::losses::Missing;
 use ringwork_core::wire::codec;
 use ringwork_net::{CallError, LinkError, Network, Responder, families};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The code of all these refusals.
@@ -129,10 +131,24 @@ pub(crate) fn warnings(node: &NodeCore, state: &ClusterState, plan: &Plan) -> Ve
         .collect()
 }
 
+/// Warns if a forced change removes the last replicas that have not lost their data.
+pub(crate) async fn warning_of_last_copies(node: &NodeCore, plan: &Plan) -> Option<String> {
+    plan.forced.first()?;
+    let mut missing =
+        BTreeMap::from_iter(condition::survey(node).await.into_values().flat_map(|it| it.missing));
+    missing.extend(plan.forced.iter().map(|forced| (forced.partition, Missing::Everything)));
+
+    let modules =
+        losses::lost_with(node, &missing).into_keys().reduce(|all, next| format!("{all}, {next}"))?;
+    Some(format!(
+        "no whole replica is left of some data of {modules}: it is lost unless the removed nodes come back first"
+    ))
+}
+
 /// Says what to do about the data of a module that a node does not run.
 pub fn dormant_text(name: &str, module: &str) -> String {
     format!(
         "{name} has data of the module {module} and does not run it, so moving its partitions would lose that data. \
-         Start it with the module, or once with --drop-module {module}"
+         Start it with the module, or delete that data with --drop-module {module}"
     )
 }

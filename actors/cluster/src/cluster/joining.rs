@@ -138,6 +138,11 @@ pub(crate) async fn enter(
         return Err(AdministrationRefusal::new("node-holds-data", detail).into());
     }
 
+    if !waits && node.record().has_losses() {
+        let detail = "this cluster has lost data, which the other one would serve as empty: see 'ringwork accept-loss'";
+        return Err(AdministrationRefusal::new("node-holds-data", detail).into());
+    }
+
     let mut filled = BTreeSet::new();
     if !waits {
         if join_data == JoinData::Nothing {

@@ -145,9 +145,14 @@ pub struct OwnSetup {
     pub durable_modules: Vec<&'static str>,
     /// The modules that have data in its store, and do not run.
     pub dormant_modules: BTreeSet<String>,
+    /// The modules and entities that its operator has removed on purpose.
+    pub dropped_modules: Vec<String>,
     /// It only serves what was read from damaged files, so it runs no timer, message, effect or workflow.
     pub is_salvage: bool,
 }
+
+/// Finds the numbers of copies that parts of a module, such as buckets, have chosen for themselves.
+type OwnCopies = fn(&Metadata) -> BTreeSet<usize>;
 
 /// The record that is in force on this node.
 pub struct PublishedRecord {
@@ -165,6 +170,7 @@ pub struct PublishedRecord {
     lacks_entities: AtomicBool,
     /// The partitions that have fetched their items in a raise: for which number, and under which ownership.
     pub(crate) filled: Mutex<BTreeMap<Partition, (usize, Ownership)>>,
+    pub(crate) own_copies: Mutex<BTreeMap<&'static str, OwnCopies>>,
 }
 
 impl PublishedRecord {
@@ -178,6 +184,7 @@ impl PublishedRecord {
             has_losses: false.into(),
             lacks_entities: false.into(),
             filled: Mutex::default(),
+            own_copies: Mutex::default(),
             own,
         };
         published.follow(metadata);
@@ -227,6 +234,11 @@ impl PublishedRecord {
 
     pub(crate) fn has_earlier_writes(&self) -> bool {
         locked(&self.earlier_copies).iter().any(|copies| copies.strong_count() > 0)
+    }
+
+    /// Lets a module say which of its keys have fewer copies than the cluster keeps, and so are lost sooner.
+    pub fn report_own_copies(&self, module: &'static str, find: OwnCopies) {
+        locked(&self.own_copies).insert(module, find);
     }
 
     /// Whether any range of any module is lost.

@@ -74,13 +74,18 @@ fn step_completed_in(node: &NodeCore, copies: Copies) -> Option<u64> {
         // A rebuild that has begun earlier fetches too little.
         Step::Writing => !node.record().has_earlier_writes() && node.handoff.snapshot().repairing.is_empty(),
         Step::Filling => state.pending().next().is_none() && state.held_by(node.id).all(is_filled),
-        Step::Reading | Step::Done => true,
+        Step::Reading => !node.record().has_earlier_writes(),
+        Step::Done => true,
     };
     is_completed.then(|| state.stamp())
 }
 
 /// Why this node could not stand in for another one yet.
 pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
+    if let Some(lack) = unintended_lack(node) {
+        return Some(format!("its program lacks {lack}; if that is intended, see --drop-module"));
+    }
+
     let view = node.ring.load();
     let why = match view.incomplete().len() {
         _ if node.is_stopping() => "it is stopping",
@@ -91,6 +96,17 @@ pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
         _ => return node.modules.backlog().or_else(|| node.entity_hooks()?.health.backlog()),
     };
     Some(why.to_owned())
+}
+
+/// A rollout of the wrong program has to stop at its first node.
+fn unintended_lack(node: &NodeCore) -> Option<String> {
+    let own = &node.record().own;
+    let mut needed = node.record().current().program.clone();
+    for name in &own.dropped_modules {
+        needed.modules.remove(name);
+        needed.entities.remove(name);
+    }
+    own.program.lack_of(&needed)
 }
 
 /// Whether this node has been without a backlog at any time since its start.

@@ -8,6 +8,7 @@ use crate::context::node_core::NodeCore;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use ringwork_core::cluster::membership::{Member, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::losses::{LostRanges, Missing, lost_ranges, ranges_of, replicas_of};
@@ -15,6 +16,7 @@ use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::PreflistEntry;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::{Wire, codec};
+use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,19 +82,19 @@ pub(crate) fn have_all_lost<'a>(
             |entry: PreflistEntry| ask(node, entry.node, vec![entry.partition], within.min(ANSWER_WITHIN));
         let mut answers = FuturesUnordered::from_iter(primaries.into_iter().map(ask));
 
-        let mut has_lost = false;
+        // One that does not answer in time may have lost it, too.
+        let was_any_asked = !answers.is_empty();
         while let Some(Answer(answer)) = answers.next().await {
             if answer.values().any(|missing| !missing.includes(module)) {
                 return false;
             }
-            has_lost |= !answer.is_empty();
         }
-        has_lost
+        was_any_asked
     })
 }
 
 /// Asks the other replicas of these partitions, and records the ranges that all have lost. Returns whether the
-/// partitions may count as complete: nothing is in doubt, and the members that are up refuse what is lost.
+/// partitions may count as complete: nothing is in doubt, and all members refuse what is lost.
 pub(crate) async fn examine(node: &NodeCore, partitions: &[Partition]) -> bool {
     let modules = &node.record().own.durable_modules;
     let mut missing = missing_here(node);
@@ -117,11 +119,30 @@ pub(crate) async fn examine(node: &NodeCore, partitions: &[Partition]) -> bool {
     missing.extend(futures_util::future::join_all(questions).await.into_iter().flat_map(|answer| answer.0));
 
     // A replica that has not answered may have lost everything, too.
-    let lost = lost_ranges(size, copies, modules, &missing);
+    let lost = lost_with(node, &missing);
     replicas.into_iter().for_each(|replica| _ = missing.entry(replica).or_insert(Missing::Everything));
-    let is_certain = lost == lost_ranges(size, copies, modules, &missing);
+    let is_certain = lost == lost_with(node, &missing);
 
     (lost.is_empty() || record(node, lost).await && is_known_to_all(node)) && is_certain
+}
+
+/// The name under which the loss of keys with fewer copies than the cluster's is recorded.
+fn name_with_copies(module: &str, copies: usize) -> String {
+    format!("{module} with n_val={copies}")
+}
+
+/// The ranges that are lost if these replicas lack data.
+pub(crate) fn lost_with(node: &NodeCore, missing: &BTreeMap<Partition, Missing>) -> LostRanges {
+    let size = node.ring.load().size();
+    let mut lost = lost_ranges(size, node.copies(), &node.record().own.durable_modules, missing);
+
+    for (module, find) in locked(&node.record().own_copies).iter().filter(|_| !missing.is_empty()) {
+        for copies in find(&node.metadata.current()).range(1..node.copies()) {
+            let ranges = lost_ranges(size, *copies, &[module], missing).into_values();
+            lost.extend(ranges.map(|ranges| (name_with_copies(module, *copies), ranges)));
+        }
+    }
+    lost
 }
 
 /// Returns whether the ranges are in this node's record.
@@ -141,26 +162,47 @@ async fn record(node: &NodeCore, lost: LostRanges) -> bool {
     recorded.await.inspect_err(|refusal| tracing::warn!(%refusal, "cannot record a loss of data")).is_ok()
 }
 
-/// A member that is down compares its metadata with the others' when it starts.
+/// A member that seems down may only be paused, and would then serve with its old record.
 fn is_known_to_all(node: &NodeCore) -> bool {
     let view = node.ring.load();
-    let members = view.state().members().map(|(member, _)| member);
-    let up = Vec::from_iter(members.filter(|member| view.availability(*member) != Availability::Down));
-    node.metadata.current().behind(&up).is_empty()
+    let may_serve = |(id, member): &(NodeId, &Member)| {
+        view.availability(*id) != Availability::Down
+            || member.status().is_waited_for() && member.status() != Status::Joining
+    };
+    let members = Vec::from_iter(view.state().members().filter(may_serve).map(|(id, _)| id));
+    node.metadata.current().behind(&members).is_empty()
 }
 
 /// The refusal of a request to a module, if one of the ranges that it needs is lost.
 #[inline]
 pub fn refusal(node: &NodeCore, module: &str, needs: &dyn Fn(Partition) -> bool) -> Option<Refusal> {
-    if node.record().has_losses() { recorded_refusal(node, module, needs) } else { None }
+    refusal_with_copies(node, module, usize::MAX, needs)
+}
+
+/// The same for keys that may have only so many copies.
+#[inline]
+pub(crate) fn refusal_with_copies(
+    node: &NodeCore,
+    module: &str,
+    copies: usize,
+    needs: &dyn Fn(Partition) -> bool,
+) -> Option<Refusal> {
+    if node.record().has_losses() { recorded_refusal(node, module, copies, needs) } else { None }
 }
 
 #[cold]
-fn recorded_refusal(node: &NodeCore, module: &str, needs: &dyn Fn(Partition) -> bool) -> Option<Refusal> {
-    let range = node.record().current().lost.get(module)?.iter().copied().find(|range| needs(*range))?;
-    Some(Refusal::Unavailable(format!(
-        "data of {module} in partition {} is lost on all replicas. Restore a backup, and then run 'ringwork \
-         accept-loss'",
-        range.0
-    )))
+fn recorded_refusal(
+    node: &NodeCore,
+    module: &str,
+    copies: usize,
+    needs: &dyn Fn(Partition) -> bool,
+) -> Option<Refusal> {
+    let record = node.record().current();
+    let with_fewer = (copies..node.copies()).map(|copies| name_with_copies(module, copies));
+    [module.to_owned()].into_iter().chain(with_fewer).find_map(|name| {
+        let range = record.lost.get(&name)?.iter().find(|range| needs(**range))?.0;
+        Some(Refusal::Unavailable(format!(
+            "data of {name} in partition {range} is lost on all replicas; see 'ringwork accept-loss --help'"
+        )))
+    })
 }

@@ -4,13 +4,13 @@ use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::compatibility::dormant_text;
 use crate::context::cluster_record::{self, Record};
 use crate::context::condition::{self, Condition};
-use crate::context::metadata;
 use crate::context::node_core::NodeCore;
+use crate::context::{losses, metadata};
 use ringwork_core::cluster::membership::{Before, ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::copies::Step;
-use ringwork_core::internal::losses::{LostRanges, lost_ranges, replicas_of};
+use ringwork_core::internal::losses::{LostRanges, replicas_of};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -82,8 +82,7 @@ fn numbered(lost: LostRanges) -> BTreeMap<String, Vec<u16>> {
 /// The recorded losses, and those that no node has recorded yet.
 fn all_losses(node: &NodeCore, conditions: &Conditions) -> LostRanges {
     let missing = conditions.values().flat_map(|condition| condition.missing.iter().cloned()).collect();
-    let mut lost =
-        lost_ranges(node.ring.load().size(), node.copies(), &node.record().own.durable_modules, &missing);
+    let mut lost = losses::lost_with(node, &missing);
     for (module, ranges) in &node.record().current().lost {
         lost.entry(module.clone()).or_default().extend(ranges);
     }
@@ -182,23 +181,41 @@ fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -
     found
 }
 
-/// This node's part of [`Safety`], for a readiness probe: why it is not back in service since its start. Once it is, it
-/// stays so, because the failure of another node must not take it out.
+/// This node's part of [`Safety`], for a readiness probe: why it is not back in service since its start. Once it has
+/// caught up it stays in service, because the failure of another node must not take it out.
 pub async fn obstacle_since_start(node: &NodeCore) -> Option<String> {
-    let is_waived = &node.completeness.is_catching_up_waived;
-    if condition::has_caught_up(node) || is_waived.load(Ordering::Relaxed) {
-        return None;
+    if let Some(why) = sign_of_empty_volume(node) {
+        return Some(why);
     }
 
-    if cannot_be_helped(node).await {
-        is_waived.store(true, Ordering::Relaxed);
-        return None;
+    let is_in_service = condition::has_caught_up(node) || cannot_be_helped(node).await;
+    if is_in_service { None } else { condition::backlog(node) }
+}
+
+/// A node on an empty volume has nothing to catch up on, although the member in whose place it runs is missing.
+fn sign_of_empty_volume(node: &NodeCore) -> Option<String> {
+    let view = node.ring.load();
+    let state = view.state();
+    if node.founding.seeks() && state.members().count() == 1 {
+        return Some("its other seeds have not answered, and may have the data".to_owned());
     }
-    condition::backlog(node)
+
+    let is_joining = state.status(node.id) == Some(Status::Joining);
+    (is_joining && admitted(state).any(|member| state.name_of(member) == node.name)).then(|| {
+        format!(
+            "it runs in the place of {}, without its data; see 'ringwork cluster force-replace'",
+            node.name
+        )
+    })
 }
 
 /// Whether waiting could keep the whole cluster out of service: all nodes have started together, or one stays down.
 async fn cannot_be_helped(node: &NodeCore) -> bool {
+    let has_started_with_all = &node.completeness.is_catching_up_waived;
+    if has_started_with_all.load(Ordering::Relaxed) {
+        return true;
+    }
+
     let view = node.ring.load_full();
     let members = Vec::from_iter(admitted(view.state()));
     let up = members.iter().filter(|member| view.availability(**member) != Availability::Down).count();
@@ -219,7 +236,10 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
         return false;
     }
     let conditions = condition::survey(node).await;
-    members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up))
+    let are_all_behind =
+        members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up));
+    has_started_with_all.fetch_or(are_all_behind, Ordering::Relaxed);
+    are_all_behind
 }
 
 /// Serves the lost keys again, with what is left of them. Returns the partitions of each module.

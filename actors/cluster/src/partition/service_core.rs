@@ -204,8 +204,8 @@ impl<V: Vnode> ServiceCore<V> {
 
         let never = move |_: &str| {
             Err(format!(
-                "the number of replicas does not change at run time: it is {n} by quorum.n_val. To raise it, restart one \
-                 node after the other with a higher value"
+                "the number of replicas does not change at run time: it is {n} by quorum.n_val. To raise it, \
+                 restart one node after the other with a higher value"
             ))
         };
 

@@ -89,9 +89,9 @@ impl<'a, V: Vnode> Covering<'a, V> {
     pub fn list(self) -> Result<Listing<V>, Refusal> {
         let core = self.service.core();
         let node = &core.node;
-        if let Some(refusal) =
-            self.service.not_serving().or_else(|| losses::refusal(node, V::SERVICE, &|_| true))
-        {
+        let lost =
+            || losses::refusal_with_copies(node, V::SERVICE, self.replicas.unwrap_or(usize::MAX), &|_| true);
+        if let Some(refusal) = self.service.not_serving().or_else(lost) {
             return Err(refusal);
         }
 

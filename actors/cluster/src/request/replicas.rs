@@ -3,6 +3,7 @@
 
 use super::write::{OnDecline, WriteGather};
 use super::{CallError, KeyRequest, REPLICATE_WITHIN, Service};
+use crate::context::losses;
 use crate::partition::messages::ReplyTo;
 use crate::partition::remote::Ask;
 use crate::partition::vnode::ACTOR_ENDED;
@@ -94,14 +95,14 @@ impl<V: Vnode> KeyRequest<'_, V> {
     ) -> Result<(Vec<V::Reply>, Vec<V::Item>), CallError> {
         let copies = self.service.0.node.record().copies();
         let gather = self.gather(Vec::new(), Some(command)).await?;
+        if copies.readable() < copies.written {
+            let changed = gather.ran().iter().flat_map(|(_, changed)| changed.iter().cloned()).collect();
+            Box::pin(self.merge_all(changed)).await?;
+        }
+
         let ran = gather.ran();
         if ran.iter().any(|(_, changed)| !changed.is_empty()) {
             self.service.0.note_write();
-        }
-
-        if copies.readable() < copies.written {
-            Box::pin(self.merge_all(ran.iter().flat_map(|(_, changed)| changed.iter().cloned()).collect()))
-                .await?;
         }
 
         let are_equal = ran.windows(2).all(|two| two[0].1 == two[1].1);
@@ -141,6 +142,15 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let verdict = self.wait_for(&gather, deadline).await;
         let failure = gather.objections().failure.take();
         done_or_aborted(verdict, failure).map(|()| gather)
+    }
+
+    /// Whether each primary that is up has lost data of this module, which no node may have recorded yet.
+    pub(crate) async fn have_primaries_lost_data(&self) -> bool {
+        let Ok((rules, _)) = self.begin() else { return false };
+        let preflist = self.preflist(&rules);
+        let primaries =
+            preflist.iter().filter(|entry| entry.node == entry.possession.holder).copied().collect();
+        !V::IN_MEMORY && losses::have_all_lost(&self.service.0.node, V::SERVICE, primaries, self.within).await
     }
 
     /// The replicas for a write, unless that would be refused at once.

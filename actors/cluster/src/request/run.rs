@@ -253,7 +253,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         asking: ReplicaOrder<'_>,
     ) -> Result<(PreflistEntry, V::Reply), Refusal> {
         let (rules, deadline) = self.begin().map_err(|error| Refusal::Unavailable(error.to_string()))?;
-        self.lost().map_or(Ok(()), Err)?;
+        self.lost(&rules).map_or(Ok(()), Err)?;
         match self
             .coordinate(&self.preflist(&rules), &Command::new(read, asking, deadline, false), false)
             .await

@@ -271,6 +271,11 @@ impl Overrides {
         self.get(name)?.as_u64().and_then(|n| usize::try_from(n).ok())
     }
 
+    /// The number of replicas that is set now.
+    pub(crate) fn n_val(&self) -> Option<usize> {
+        self.replicas("n_val")
+    }
+
     /// The lowest number of replicas that was ever set, as far as it is remembered here; `None` if none was.
     pub fn least_n_val(&self) -> Option<usize> {
         let ever = [self.replicas("n_val"), self.replicas(LEAST_N_VAL)];

@@ -61,8 +61,7 @@ pub(super) async fn tell(node: Arc<NodeCore>, member: NodeId) {
     };
     if let Ok(body) = codec::encode(&expected).map(Bytes::from) {
         // The next attempt to connect sends it again.
-        let _ =
-            network.call_address(address, families::EXPECTED, families::VERSION, ANSWER_WITHIN, body).await;
+        network.notify_stranger(address, families::EXPECTED, families::VERSION, ANSWER_WITHIN, body).await;
     }
 }
 
@@ -77,8 +76,11 @@ pub(super) fn hear(node: &NodeCore, file: Option<&Path>, body: &[u8]) {
     }
 
     // A founder that still looks for its seeds joins their cluster by itself, and the nodes that wait for it follow.
-    if node.founding.seeks() || state.status(node.id) == Some(Status::Joining) {
-        tracing::warn!(cluster = %expected.cluster, "another cluster has this node as a member; it serves again when it has joined");
+    // Entities cannot come along.
+    let has_entities = node.entity_hooks().is_some_and(|hooks| hooks.replicas.exist());
+    if node.founding.seeks() && !has_entities || state.status(node.id) == Some(Status::Joining) {
+        let cluster = expected.cluster;
+        tracing::warn!(%cluster, "another cluster has this node as a member; it serves again when it has joined");
         node.outside.store(true, Ordering::Relaxed);
         return node.founding.invite(expected.sender);
     }

@@ -39,7 +39,8 @@ impl Salvage {
         let trees = kept::trees(&source.join("store"));
         if trees.is_empty() {
             return Err(refused(
-                "no tables were set aside there; name the data directory that has store.damaged",
+                "no tables were set aside there; name the data directory that has store.damaged. A single node \
+                 sets them aside at its start with --accept-loss",
             ));
         }
         let state = ring_manager::file::read(&source.join("ring"))?

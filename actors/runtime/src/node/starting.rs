@@ -57,6 +57,7 @@ impl NodeBuilder {
         let mut setup = own_setup(&options, &directory, &self.services, self.entities.as_deref());
         setup.dormant_modules =
             dormant::modules(&*opened.store, &setup.program.modules, &self.dropped_modules)?;
+        setup.dropped_modules = self.dropped_modules;
         dormant::refuse_moves(&setup.dormant_modules, &cluster.state, directory.identity.node)?;
 
         let opened = opened.with_memory(&in_memory, &options)?;
@@ -92,7 +93,8 @@ impl NodeBuilder {
         let mut start = GroupsStart::new(core.clone(), self.scrub_interval, self.scrub_bytes_per_second);
         start.is_torn = is_torn;
         start.is_copy = is_copy;
-        start.has_lost_data = is_damaged || core.generations.is_missing_data();
+        start.has_lost_data =
+            is_damaged || core.generations.is_missing_data(core.ring.load().state(), core.id);
         super::groups::open(self.entities, start)?;
 
         directory.end_start(&*core.store)?;

@@ -220,7 +220,7 @@ fn many_keyspaces_with_unmerged_tables_open() {
 fn merged_indexes_do_not_stay_in_memory() {
     let directory = tempfile::tempdir().unwrap();
     let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
-    let engine = Catalog::new(&options, tempfile::tempfile().unwrap()).create(1, "test").unwrap();
+    let engine = Catalog::new(&options, tempfile::tempfile().unwrap()).create(1, "test", [0; 8]).unwrap();
     let keys = Vec::from_iter((0..4000u32).map(|number| number.to_be_bytes().repeat(8)));
     for table in 0..10 {
         for key in keys.iter().skip(table).step_by(10) {

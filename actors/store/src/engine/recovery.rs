@@ -282,8 +282,8 @@ impl Recovery {
         }
     }
 
-    /// Reads the node's own tables, and others up to `bytes_max`: first those that another program has touched, and then
-    /// the smallest. Returns whether that were all.
+    /// Reads the node's own tables, and others up to `bytes_max`: first those that another program has touched, and
+    /// then the smallest. Returns whether that were all.
     pub(super) fn verify_tables(&mut self, bytes_max: u64) -> Result<bool, StoreError> {
         let node = KeyspaceId::Node.to_string();
         let mut tables = Vec::new();
@@ -339,7 +339,8 @@ impl Recovery {
         let salt = self.salt.map_or_else(format::new_salt, Ok).map_err(broken(&store))?;
         // This comes first: the steps below remove the damaged files.
         let remains = self.remains();
-        let unused = self.keep_damaged_files(&survey).map_err(broken(&store))?;
+        let mut unused = self.keep_damaged_files(&survey).map_err(broken(&store))?;
+        self.remove_rejected(&remains, &mut unused).map_err(broken(&store))?;
         let (oldest_journal, journal) = self.continue_journal(&survey).map_err(broken(&store))?;
 
         let Self { format, catalog, mut names, traces, mut pace, free_number, .. } = self;
@@ -377,6 +378,13 @@ impl Recovery {
         writer.sync()?;
         for (name, folder, layout) in remains {
             let Some(keyspace) = writer.keyspace(&name) else { continue };
+            if !has_room_for_copy(&folder) {
+                tracing::warn!(
+                    keyspace = name,
+                    "the disk has no room to copy the intact tables; they stay in store.damaged"
+                );
+                continue;
+            }
             let mut rows = salvage::readable_rows_in(&folder, layout);
             writer.replace_tables(&keyspace, &mut rows, keyspace.health())?;
         }
@@ -411,6 +419,21 @@ impl Recovery {
             (!is_old).then(|| (name.text.clone(), folder, layout))
         };
         self.names.iter().filter_map(of).collect()
+    }
+
+    /// Removes the kept directories whose tables must not be used. The journals are about to forget why, so a start
+    /// after a crash would take them for remains.
+    fn remove_rejected(
+        &self,
+        remains: &[(String, PathBuf, Layout)],
+        unused: &mut Vec<PathBuf>,
+    ) -> io::Result<()> {
+        let lost = self.names.keys().filter(|number| self.traces[number].lost.is_some());
+        let lost = Vec::from_iter(lost.map(|number| self.catalog.path(*number)));
+        let is_rejected = |path: &mut PathBuf| {
+            path.is_dir() && lost.contains(path) && remains.iter().all(|(_, folder, _)| folder != path)
+        };
+        unused.extract_if(.., is_rejected).try_for_each(fs::remove_dir_all)
     }
 
     /// Returns the directories that are no longer used.
@@ -478,4 +501,12 @@ impl Recovery {
         }
         Ok((survey.oldest, newest))
     }
+}
+
+/// A disk that fills up would stop each start, although other nodes may have the data.
+fn has_room_for_copy(folder: &Path) -> bool {
+    let tables = fs::read_dir(folder.join("tables")).into_iter().flatten().flatten();
+    let bytes: u64 = tables.filter_map(|table| Some(table.metadata().ok()?.len())).sum();
+    rustix::fs::statvfs(folder)
+        .map_or(true, |disk| disk.f_bavail * disk.f_frsize >= bytes + commit_log::JOURNAL_BYTES)
 }

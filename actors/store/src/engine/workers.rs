@@ -145,7 +145,7 @@ mod tests {
         for number in 0..UNMERGED_TABLES_MAX {
             commit(number);
             keyspace.freeze();
-            keyspace.write_table(&writer.catalog, writer.last_sequence()).unwrap();
+            keyspace.write_table(&writer.catalog, [0; 8], writer.last_sequence()).unwrap();
         }
         commit(UNMERGED_TABLES_MAX);
         assert_eq!(keyspace.figure(AbstractTree::l0_run_count), UNMERGED_TABLES_MAX);

@@ -45,9 +45,9 @@ impl Generations {
         }
     }
 
-    /// Whether the store has lost anything that has not been fetched again.
-    pub fn is_missing_data(&self) -> bool {
-        !self.table().missing.is_empty()
+    /// Whether a partition of this node has lost anything that has not been fetched again.
+    pub fn is_missing_data(&self, state: &ClusterState, me: NodeId) -> bool {
+        self.table().missing.keys().any(|partition| state.holder(*partition) == Some(me))
     }
 
     /// What the partitions that this node holds have lost. With `counts_damage`, that includes keyspaces that have not

@@ -6,10 +6,12 @@ use super::snapshots::SnapshotModule;
 use super::{BackupArguments, warn};
 use crate::operate::cluster::understood;
 use bytes::Bytes;
+use ringwork_cluster::operator::safety::{Safety, loss_text};
 use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{CliError, NodeClient};
 use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::backup::routes::{CONTENTS, Contents};
+use ringwork_server::operate::safety;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// A part ends at this size or after this time. An interrupted backup loses no more than that.
@@ -118,10 +120,29 @@ struct BackupRun<'a> {
 }
 
 impl BackupRun<'_> {
+    fn leave_out(&mut self, service: &str, reason: String) {
+        self.manifest.modules.remove(service);
+        self.manifest.missing.reasons.insert(reason);
+        self.manifest.missing.lacks_majority = true;
+    }
+
     async fn finish(&mut self) -> Result<(), CliError> {
+        // A user who may not ask this gets the refusal of the module itself.
+        let safety = if self.allows_partial { self.client.get(safety::PATH).await.ok() } else { None };
+        let lost = safety
+            .map(|answer| understood::<Safety>(&answer, self.client.url()))
+            .transpose()?
+            .unwrap_or_default()
+            .lost;
+
         for service in &self.cluster.services {
-            if !self.manifest.modules.entry(service.clone()).or_default().is_finished {
-                self.module(service).await?;
+            if self.manifest.modules.entry(service.clone()).or_default().is_finished {
+                continue;
+            }
+            match lost.get(service) {
+                Some(partitions) => self
+                    .leave_out(service, format!("{service} is left out: {}", loss_text(service, partitions))),
+                None => self.module(service).await?,
             }
         }
 
@@ -139,12 +160,7 @@ impl BackupRun<'_> {
             self.directory.save(&self.manifest)?;
             match module.snapshot(self.client, &mut self.progress).await {
                 Err(error @ CliError::Refused { .. }) if self.allows_partial => {
-                    self.manifest.modules.remove(service);
-                    self.manifest
-                        .missing
-                        .reasons
-                        .insert(format!("all {} are left out: {error}", module.name));
-                    self.manifest.missing.lacks_majority = true;
+                    self.leave_out(service, format!("all {} are left out: {error}", module.name));
                     return Ok(());
                 }
                 snapshot => (snapshot?, Needed::All),

@@ -184,7 +184,8 @@ impl ClusterState {
             Some((node, _)) => Err(ChangeRefusal::new(
                 "name-taken",
                 format!(
-                    "another member ({node}) is named {}: start the joining node with another --name",
+                    "another member ({node}) is named {}: start the joining node with another --name. If it is that \
+                     member, mount its data directory, or see docs/failures.md",
                     joiner.name
                 ),
             )),

@@ -157,7 +157,8 @@ impl KeptCluster {
         let copies = self.copies(options);
         if options.cluster.is_none() && configured > copies {
             return Err(StartError::Mismatch(format!(
-                "n_val is {configured}, but the data has {copies} copies. Only a node with a cluster address can raise that"
+                "n_val is {configured}, but the data has {copies} copies. Only a node with a cluster address can \
+                 raise that"
             )));
         }
 

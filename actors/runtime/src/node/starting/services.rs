@@ -46,6 +46,7 @@ pub(super) fn own_setup(
             .map(|service| service.name)
             .collect(),
         dormant_modules: BTreeSet::new(),
+        dropped_modules: Vec::new(),
         is_salvage: directory.file(salvage::FILE).is_some_and(|file| file.exists()),
     }
 }

@@ -215,7 +215,7 @@ mod tests {
         file.extend_from_slice(&checksum.to_le_bytes());
         file.extend_from_slice(&contents_at.to_le_bytes());
         file.extend_from_slice(&32u64.to_le_bytes());
-        assert_eq!(listed_tables(&file), Some(BTreeMap::from([(3, 15), (9, 45)])));
+        assert_eq!(listed_tables(&file).unwrap().concat(), [(3, 15), (9, 45)]);
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("archive");
         for (content, whole) in [(&file[..], true), (&file[1..], false), (&file[..20], false), (b"", false)] {

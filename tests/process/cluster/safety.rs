@@ -1,0 +1,115 @@
+//! The check whether a node may stop, and nodes whose program or number of copies does not fit.
+
+use crate::alerts::metric;
+use crate::modules::cluster_of;
+use crate::replication::{attempt, refused, run};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::Launch;
+use ringwork_test_support::wait::wait_until;
+
+const SETTINGS: [&str; 1] = ["cluster.ring_size=9"];
+
+fn passes_probe(cluster: &Cluster, number: usize) -> bool {
+    cluster.ask(number, "GET", "/health/safe", "").status == 200
+}
+
+#[test]
+fn the_command_needs_all_nodes_and_the_probe_only_its_own() {
+    let mut cluster = Cluster::apart(3, &SETTINGS);
+    wait_until("all pass the probe", || (0..3).all(|number| passes_probe(&cluster, number)));
+    wait_until("two are joining", || metric(cluster.node(0), "members_joining", "") == 2.0);
+    refused(cluster.node(0), "wait safe --timeout 3s", "only copies");
+
+    cluster.form();
+    run(cluster.node(0), "wait safe");
+
+    // The others have not noticed it yet.
+    cluster.kill(2);
+    refused(cluster.node(0), "wait safe --timeout 5s", "n3");
+    cluster.wait_seen(2, "down");
+    assert!(passes_probe(&cluster, 0) && passes_probe(&cluster, 1));
+
+    cluster.stop_all();
+    (0..2).for_each(|number| cluster.spawn_again(number));
+    wait_until("two of three get into service", || (0..2).all(|number| passes_probe(&cluster, number)));
+}
+
+#[test]
+fn a_rolling_restart_by_the_probe_keeps_what_is_in_memory() {
+    let mut cluster = cluster_of("memory_chat");
+    let paths = Vec::from_iter((0..100).map(|user| format!("/log/u{user}")));
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "POST", path, "hello").status, 200));
+
+    for number in 0..3 {
+        cluster.stop(number);
+        cluster.spawn_again(number);
+        wait_until("it passes the probe", || passes_probe(&cluster, number));
+    }
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "GET", path, "").body, r#"["hello"]"#));
+}
+
+#[test]
+fn a_node_that_does_not_fit_cannot_join() {
+    let cluster = Cluster::apart(1, &SETTINGS);
+    run(cluster.node(0), "wait settled");
+
+    for (setting, reason) in [("quorum.n_val=2", "quorum.n_val"), ("chat.enabled=false", "lacks")] {
+        let directory = tempfile::tempdir().unwrap();
+        let node =
+            Launch::new(&directory.path().join("data")).set(&SETTINGS).set(&[setting]).attempt().unwrap();
+        refused(&node, &format!("cluster join {}", cluster.launches[0].cluster), reason);
+    }
+}
+
+#[test]
+fn data_of_a_module_that_is_off_is_not_lost_in_a_move() {
+    let mut cluster = Cluster::apart(1, &SETTINGS);
+    run(cluster.node(0), "wait ready");
+    assert_eq!(cluster.ask(0, "POST", "/chat/users/ann/messages", r#"{"text": "hello"}"#).status, 201);
+    let restart = |cluster: &mut Cluster, change: fn(Launch) -> Launch| {
+        cluster.stop(0);
+        cluster.launches[0] = change(cluster.launches[0].clone());
+        cluster.start_again(0);
+    };
+    let commit = |cluster: &Cluster| {
+        attempt(cluster.node(0), "cluster plan").and_then(|_| attempt(cluster.node(0), "cluster commit"))
+    };
+
+    restart(&mut cluster, |launch| launch.set(&["chat.enabled=false"]));
+    cluster.add(&SETTINGS);
+    assert!(commit(&cluster).unwrap_err().contains("--drop-module chat"));
+
+    restart(&mut cluster, |launch| launch.flag("--drop-module=chat"));
+    wait_until("the join is committed", || commit(&cluster).is_ok());
+}
+
+#[test]
+fn a_rollout_without_a_module_stops_unless_that_is_intended() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+    run(cluster.node(0), "wait safe");
+
+    cluster.stop(2);
+    cluster.launches[2] = cluster.launches[2].clone().set(&["chat.enabled=false"]);
+    cluster.start_again(2);
+    refused(cluster.node(2), "wait safe --timeout 3s", "lacks the module chat");
+    assert!(!passes_probe(&cluster, 2));
+
+    cluster.stop(2);
+    cluster.launches[2] = cluster.launches[2].clone().flag("--drop-module=chat");
+    cluster.start_again(2);
+    run(cluster.node(2), "wait safe");
+}
+
+#[test]
+fn an_emptied_first_seed_fails_the_probe() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+    cluster.stop_all();
+    std::fs::remove_dir_all(cluster.launches[0].data()).unwrap();
+    cluster.launches[0] =
+        cluster.launches.iter().fold(cluster.launches[0].clone(), |first, seed| first.join(seed.cluster));
+
+    cluster.start_again(0);
+    assert!(!passes_probe(&cluster, 0));
+    (1..3).for_each(|number| cluster.spawn_again(number));
+    wait_until("it has joined", || cluster.ask(0, "GET", "/health/safe", "").body.contains("force-replace"));
+}
