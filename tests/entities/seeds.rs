@@ -244,7 +244,8 @@ fn seeds_find_trust_in_damaged_journals() {
             let run = std::panic::catch_unwind(|| run_seed(host, *seed, false, step, check));
             !run.is_ok_and(|report| report.violations.is_empty())
         };
-        let found = chosen(SEEDS).find(fails);
+        // These are the seeds that damage disks.
+        let found = chosen(13..80).filter(|seed| seed % 6 == 1).find(fails);
         println!("{mutant:?}: {found:?}");
         assert!(found.is_some(), "{mutant:?} is not found");
     }

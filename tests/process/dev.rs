@@ -352,5 +352,7 @@ fn a_lost_first_node_is_named() {
     std::fs::remove_dir_all(directory.path().join("n1")).unwrap();
     let said =
         String::from_utf8(command_for(2, directory.path(), base_port).output().unwrap().stderr).unwrap();
-    assert!(said.contains("n1 is not the data directory that n1 had"), "{said}");
+    // Either the command or the node notices it first.
+    let reasons = ["n1 is not the data directory that n1 had", "this node has lost its data directory"];
+    assert!(reasons.iter().any(|reason| said.contains(reason)), "{said}");
 }

@@ -16,7 +16,7 @@ const PAGE: usize = 1000;
 pub(crate) type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Note {
+pub(crate) struct Note {
     text: String,
 }
 
@@ -66,7 +66,7 @@ impl Record {
 pub(crate) struct Client {
     chat: ringwork_runtime::request::Service<Chat>,
     kv: KvStore,
-    notes: Entities<Note>,
+    pub(crate) notes: Entities<Note>,
 }
 
 impl Client {

@@ -25,7 +25,7 @@ use ringwork_core::knobs;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
-use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
+use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_sim::history::{Operation, Outcome};
 use ringwork_sim::plan::Plan;
 use ringwork_sim::service::{Clients, Items, Later, Service, ServiceClient};
@@ -140,13 +140,6 @@ impl<E: Entity> Client<E> {
         group.voters.sort_by_key(|name| *name != leader);
         Some(group.voters)
     }
-}
-
-/// Does what `entities recover --yes` does, and returns the number of groups that were lost.
-#[doc(hidden)]
-pub async fn recover_groups(node: &NodeCore) -> Result<usize, EntityError> {
-    let Some(consensus) = Consensus::of(node) else { return Ok(0) };
-    Ok(status::recover(&consensus.local, false).await?.len())
 }
 
 /// A simulated cluster that hosts `E`.

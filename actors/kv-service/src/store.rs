@@ -232,7 +232,7 @@ fn unexpected_reply() -> KvFailure {
 impl KvStore {
     /// Wraps the module's typed service handle.
     pub fn new(calls: Service<Kv>) -> Self {
-        calls.core().node.record().report_own_copies(Kv::SERVICE, directory::own_n_vals);
+        calls.core().node.record().report_own_copies(Kv::SERVICE, ringwork_kv::internal::own_n_vals);
         Self { statistics: Statistics::of(&calls.core().node), calls }
     }
 

@@ -6,6 +6,7 @@
 //! Only an active type can be used. The properties of a bucket are an entry of `kv-buckets`; a bucket without such an
 //! entry has the properties of its type.
 
+pub(crate) mod copies;
 pub(crate) mod links;
 
 #[doc(hidden)]
@@ -24,7 +25,6 @@ use ringwork_core::limits::METADATA_KEY_BYTES_MAX;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const TYPES: &str = "kv-types";
@@ -236,15 +236,6 @@ pub fn least_n_val_of_type(metadata: &Metadata, bucket_type: &str, n_val: usize)
     let of_buckets = keys.filter_map(|key| least_given(metadata, BUCKETS, key));
     let ever = of_buckets.chain(least_given(metadata, TYPES, bucket_type)).min();
     ever.map_or(now, |least| least.clamp(1, now))
-}
-
-/// The numbers of replicas that active types and buckets have set for themselves.
-#[doc(hidden)]
-pub fn own_n_vals(metadata: &Metadata) -> BTreeSet<usize> {
-    let namespaces = [TYPES, BUCKETS].into_iter().filter_map(|name| find_namespace(metadata, name));
-    let versions = namespaces.flat_map(|entries| entries.versions().map(|(_, _, version)| version));
-    let in_use = versions.filter(|version| version.stage == Stage::Active);
-    in_use.filter_map(|version| Overrides::from_bytes(&version.value).n_val()).collect()
 }
 
 /// Creates a type, or replaces one that is not active yet. It can be activated as soon as every member has it.

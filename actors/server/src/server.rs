@@ -350,14 +350,23 @@ pub async fn wait_for_former_members(node: &Node, cluster_address: SocketAddr) -
     const DIALLED_WITHIN: Duration = Duration::from_millis(2500);
 
     let core = node.core();
-    let has_joined = core.ring.load().state().claimant() != Some(core.id);
-    if core.boot.0 > 1 || has_joined || cluster_address.ip().is_loopback() {
+    if core.boot.0 > 1 || cluster_address.ip().is_loopback() {
         return Ok(());
     }
-    match tokio::time::timeout(DIALLED_WITHIN, core.ending()).await {
-        Ok(Ending::Failed(why)) => Err(StartError::Mismatch(why).into()),
-        _ => Ok(()),
+
+    let is_new_founder = || {
+        let view = core.ring.load();
+        view.state().claimant() == Some(core.id) && view.state().target().key().epoch == 0
+    };
+    let deadline = core.clock.moment() + DIALLED_WITHIN;
+    while is_new_founder() && core.clock.moment() < deadline {
+        match tokio::time::timeout(Duration::from_millis(10), core.ending()).await {
+            Ok(Ending::Failed(why)) => return Err(StartError::Mismatch(why).into()),
+            Ok(_) => break,
+            Err(_) => {}
+        }
     }
+    Ok(())
 }
 
 /// Waits until the node has adopted all HTTP threads. Its vnodes run on them.

@@ -14,18 +14,26 @@ const OBJECT: &str = "/buckets/b/keys/k";
 fn cluster_with(value: &str) -> Cluster {
     let cluster = Cluster::start(3, &SETTINGS);
     assert_eq!(cluster.ask(0, "PUT", &format!("{OBJECT}?w=3"), value).status, 204);
+    run(cluster.node(0), "wait safe");
     cluster
 }
 
 fn restart_all(cluster: &mut Cluster, meanwhile: impl Fn(&Path)) {
     cluster.stop_all().iter().for_each(|(_, data)| meanwhile(data));
     (0..3).for_each(|number| cluster.spawn_again(number));
+    (0..3).for_each(|number| _ = run(cluster.node(number), "wait ready"));
     cluster.wait_whole();
 }
 
 /// Damages the list of tables of the keyspace that has the object, on every node. Its table stays intact.
 fn lose_the_object(cluster: &mut Cluster) {
-    (0..3).for_each(|number| _ = run(cluster.node(number), "compact"));
+    // While a node has its first journal, it can make all tables again. An idle store replaces a large one.
+    let filler = String::from_iter((0..140_000).map(|_| format!("{:016x}", rand::random::<u64>())));
+    assert_eq!(cluster.ask(0, "PUT", "/buckets/filler/keys/k?w=3", &filler).status, 204);
+    wait_until("the first journals are removed", || {
+        cluster.launches.iter().all(|it| !it.data().join("store/0.wal").exists())
+    });
+
     restart_all(cluster, |data| {
         let has_it =
             |table: fs::DirEntry| fs::read(table.path()).unwrap().windows(8).any(|it| it == b"precious");
@@ -97,7 +105,10 @@ fn an_emptied_founder_ends_and_does_not_start_again() {
     assert_eq!(emptied.spawn().wait().unwrap().code(), Some(1));
     cluster.stop_all();
     let (_, said) = emptied.attempt().err().unwrap();
-    assert_eq!(said.matches("error: this node has lost its data directory").count(), 2, "{said}");
+    assert!(
+        said.lines().last().unwrap().starts_with("error: this node has lost its data directory"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -124,6 +135,7 @@ fn a_bucket_with_one_copy_is_lost_with_one_node() {
     paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "PUT", path, "1").status, 204));
 
     cluster.kill(2);
+    cluster.wait_seen(2, "down");
     run(cluster.node(0), "cluster down n3");
     wait_until("the plan warns", || {
         let plan = attempt(cluster.node(0), "cluster force-remove n3")

@@ -3,6 +3,7 @@
 use crate::alerts::metric;
 use crate::modules::cluster_of;
 use crate::replication::{attempt, refused, run};
+use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::node::Launch;
 use ringwork_test_support::wait::wait_until;
@@ -10,7 +11,7 @@ use ringwork_test_support::wait::wait_until;
 const SETTINGS: [&str; 1] = ["cluster.ring_size=9"];
 
 fn passes_probe(cluster: &Cluster, number: usize) -> bool {
-    cluster.ask(number, "GET", "/health/safe", "").status == 200
+    ask(cluster.address(number), "GET", "/health/safe", &[], "").is_some_and(|answer| answer.status == 200)
 }
 
 #[test]

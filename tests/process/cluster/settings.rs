@@ -36,6 +36,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
             status["features"]
                 == serde_json::json!([
                     "chat-digests",
+                    "cluster-record",
                     "compared-pages",
                     "disk-health",
                     "key-lookups",

@@ -1,7 +1,7 @@
 //! The clients of one run, and what they have been promised.
 
 use crate::client::{Client, KINDS, Kind, Record};
-use ringwork::simulation::recover_groups;
+
 use ringwork_cluster::operator::safety::{self, Safety};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::internal::Draw;
@@ -223,8 +223,9 @@ impl History {
         let node = self.any_node();
         let lost =
             self.until(async || self.operate(node, async |core| safety::accept_loss(core).await).await).await;
-        let groups =
-            self.until(async || self.operate(node, async |core| recover_groups(core).await).await).await;
+        let groups = self
+            .until(async || self.at(node, async |client| Ok(client.notes.recover_groups().await?)).await)
+            .await;
         self.note(&format!("accepted: {lost:?}, and {groups} groups"));
         self.wait_safe().await;
 

@@ -311,7 +311,7 @@ mod tests {
             let plan = state.plan().unwrap();
             assert_eq!((4 * plan.moves.len(), plan.claim.violations.nodes_of(3)), (state.size().count(), 0));
             assert_eq!(crowding(&state, &plan, 3), None);
-            assert!(crowding(&state, &plan, 4).unwrap().contains("rebalance"));
+            assert_eq!(state.plan_for(4).unwrap().claim.violations.nodes_of(4), 0);
 
             committed(&mut state);
             let mut plan = state.with_only_a_rebalance_staged(id(1)).plan().unwrap();

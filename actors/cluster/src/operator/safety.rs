@@ -48,6 +48,7 @@ impl Safety {
         obstacles.extend(obstacles_of_members(node, &state, &conditions));
         obstacles.extend(raise(node, &state, &conditions));
         obstacles.extend(lack_of_copies(node, &state));
+        obstacles.extend(lack_of_record(&state, &conditions));
 
         Self {
             safe: obstacles.is_empty(),
@@ -135,6 +136,13 @@ fn raise(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Opti
             copies.before, copies.written
         )
     })
+}
+
+/// Without the record, a node could restart with the wrong program unnoticed. It is made once all members answer.
+fn lack_of_record(state: &ClusterState, conditions: &Conditions) -> Option<String> {
+    let is_due =
+        conditions.len() == state.members().count() && conditions.values().any(|it| it.copies.is_none());
+    is_due.then(|| "the cluster is recording its program and its number of copies".to_owned())
 }
 
 fn lack_of_copies(node: &NodeCore, state: &ClusterState) -> Option<String> {

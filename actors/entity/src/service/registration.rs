@@ -3,7 +3,9 @@
 use crate::call::client::Entities;
 use crate::call::entity::Entity;
 use crate::call::method::{Kind, Method};
+use crate::error::EntityError;
 use crate::group::consensus::{Consensus, Registry};
+use crate::group::operate::status;
 use crate::service::admin;
 use crate::service::catalog::OpenEntity;
 use crate::service::commands;
@@ -117,6 +119,13 @@ impl<E: Entity> Entities<E> {
     /// The entities of a running node; `None` if it does not host them.
     pub fn of(node: &Node) -> Option<Self> {
         Self::of_core(node.core())
+    }
+
+    /// For tests: does what `entities recover --yes` does, and returns the number of groups that were lost.
+    #[doc(hidden)]
+    pub async fn recover_groups(&self) -> Result<usize, EntityError> {
+        let Some(consensus) = Consensus::of(&self.caller.node) else { return Ok(0) };
+        Ok(status::recover(&consensus.local, false).await?.len())
     }
 
     #[doc(hidden)]

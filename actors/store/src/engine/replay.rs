@@ -80,6 +80,13 @@ fn foreign_journals(files: &[(u64, PathBuf)], format: Format) -> Result<Vec<u64>
     Ok(foreign)
 }
 
+/// A journal that begins before the first one. Its records would otherwise pass for the garbage of a power loss.
+fn exchanged_journal(files: &[(u64, PathBuf)]) -> Option<PathBuf> {
+    let mut starts = files.iter().filter_map(|(_, path)| Some((commit_log::first_record(path)?.0, path)));
+    let (first_sequence, _) = starts.next()?;
+    starts.find(|(sequence, _)| *sequence < first_sequence).map(|(_, path)| path.clone())
+}
+
 /// Calls `apply` with the records up to the first one that is missing, each with the number of its journal.
 pub(super) fn survey(
     store: &Path,
@@ -100,6 +107,7 @@ pub(super) fn survey(
     let mut journals: Vec<Extent> = Vec::new();
     let mut has_begun = false;
     let foreign = foreign_journals(&files, expectation.format)?;
+    let exchanged = exchanged_journal(&files);
     for (number, path) in files {
         let is_foreign = foreign.contains(&number);
         let mut extent =
@@ -147,6 +155,8 @@ pub(super) fn survey(
 
     let loss = continuity.loss(expectation.may_have_lost_power);
     let loss = loss.map(|what| format!("{}: {what}", suspect(store, oldest, &journals)));
+    let loss =
+        loss.or(exchanged.map(|path| format!("{} is in the place of a later journal", path.display())));
     // It may have replaced the newest journal, whose loss nothing else would show.
     let misplaced = foreign.first().map(|number| path_of(store, *number));
     let loss = misplaced.map(|path| format!("{} belongs to another store", path.display())).or(loss);

@@ -206,7 +206,9 @@ fn load(
     }
 
     // The rows stay until a member has sent the creation, because they may be the last copy.
-    let keeps_rows = may_have_forgotten && !disk_mutant::planted(disk_mutant::Mutant::ServeLostAsEmpty);
+    let is_bug_planted =
+        disk_mutant::planted(disk_mutant::Mutant::ServeLostAsEmpty) || planted(Mutant::KeepReplicaId);
+    let keeps_rows = may_have_forgotten && !is_bug_planted;
     locked(&local.detector).may_have_forgotten = keeps_rows;
     if kept.is_none() {
         let mut writes = disk_writes(store, None, disk)?;
