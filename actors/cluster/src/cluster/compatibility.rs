@@ -7,7 +7,7 @@ use crate::context::cluster_record::{Program, Record};
 use crate::context::node_core::NodeCore;
 use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
-use ringwork_core::cluster::membership::{ClusterState, Plan};
+use ringwork_core::cluster::membership::{ClusterState, Plan, Status};
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::losses::Missing;
@@ -91,7 +91,12 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
         metadata::catch_up(node).await;
     }
     let conditions = condition::survey(node).await;
-    let record = node.record().current();
+    let mut record = Record::clone(&node.record().current());
+    // Until the first record is stored, the members' own programs count.
+    if record.copies.is_none() && conditions.len() == state.members().count() {
+        let members = conditions.iter().filter(|(member, _)| state.status(**member) != Some(Status::Joining));
+        record.program = record.program.updated(&Vec::from_iter(members.map(|(_, it)| &it.program)));
+    }
 
     let mut objections = Vec::new();
     for joiner in admitted(state, plan) {

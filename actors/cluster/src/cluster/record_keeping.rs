@@ -54,7 +54,8 @@ async fn update(node: &NodeCore, compared: &mut Runs) {
     let can_answer = |member| {
         view.availability(member) == Availability::Up && !condition::is_of_earlier_release(node, member)
     };
-    let record = node.record().current();
+    // Not the record in force: a node that has joined a brand-new cluster has one that nobody has stored.
+    let record = Record::of(&node.metadata.current()).unwrap_or_default();
     let is_done = record.copies.is_some_and(|copies| copies.step == Step::Done);
     if is_done && runs == *compared || !state.members().all(|(member, _)| can_answer(member)) {
         return;
@@ -62,7 +63,7 @@ async fn update(node: &NodeCore, compared: &mut Runs) {
 
     let conditions = condition::survey(node).await;
     let Some(next) = next_record(state, &record, &conditions) else { return };
-    if next == *record {
+    if next == record {
         *compared = runs;
         return;
     }
@@ -93,8 +94,8 @@ fn next_record(
 ) -> Option<Record> {
     let stamp = state.stamp();
     let is_ready = |condition: &Condition| {
-        condition.copies == record.copies
-            && (record.copies.is_none() || condition.step_completed_in == Some(stamp))
+        record.copies.is_none()
+            || condition.copies == record.copies && condition.step_completed_in == Some(stamp)
     };
     if !state.members().all(|(member, _)| conditions.get(&member).is_some_and(is_ready)) {
         return None;
@@ -114,4 +115,23 @@ fn next_record(
 
     let program = record.program.updated(&Vec::from_iter(admitted().map(|it| &it.program)));
     copies.is_valid().then(|| Record { copies: Some(copies), program, lost: record.lost.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_core::cluster::membership::Member;
+    use ringwork_core::ids::ClusterId;
+
+    #[test]
+    fn the_first_record_is_made_although_a_member_has_a_provisional_one() {
+        let id = NodeId([1; 16]);
+        let member = Member::new("n1", "127.0.0.1:1", None, Status::Valid, id).unwrap();
+        let state = ClusterState::born(ClusterId([7; 16]), 12.try_into().unwrap(), id, member);
+        let condition =
+            Condition { configured_copies: 3, copies: Some(Copies::of(3)), ..Condition::default() };
+
+        let next = next_record(&state, &Record::default(), &[(id, condition)].into());
+        assert_eq!(next.and_then(|record| record.copies), Some(Copies::of(3)));
+    }
 }
