@@ -108,6 +108,13 @@ class Site:
             wait_until(f"a write to {module}", partial(lambda to: self.records.write(self.nodes[0], to, "w=all").ok, module))
         self.nodes[0].run("wait", "safe" if len(self.nodes) > 1 else "settled")
 
+        def is_searchable() -> bool:
+            """On a busy machine a commit can end with a warning that some nodes have not indexed everything yet."""
+            answer = self.nodes[0].ask("POST", "/solr/books/update?commit=true", [])
+            return answer.ok and "warning" not in answer.text
+
+        wait_until("all nodes find all documents", is_searchable)
+
     def refusals(self) -> list[str]:
         """Reads and lists everything, at the nodes that run."""
         nodes = [node for node in self.nodes if node.runs()] or self.nodes

@@ -219,7 +219,11 @@ fn exchanged_files_and_folders() {
     };
     let with_a_neighbour = sweep_names(|path| {
         let neighbours = fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path());
-        exchange(path, &neighbours.filter(|other| other.is_dir() == path.is_dir()).min().unwrap());
+        // A journal in the place of a small file stops the start, because it looks like that of a later release.
+        let is_alike = |other: &std::path::PathBuf| {
+            other.is_dir() == path.is_dir() && is_journal(other) == is_journal(path)
+        };
+        exchange(path, &neighbours.filter(is_alike).min().unwrap());
     });
     let between_keyspaces = sweep_names(|path| {
         exchange(path, path.to_str().unwrap().replace("keyspaces/2", "keyspaces/1").as_ref());
