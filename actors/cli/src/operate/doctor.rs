@@ -4,7 +4,7 @@
 use super::cluster::understood;
 use super::status::safety_of;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
-use ringwork_cluster::operator::safety::{Safety, loss_text};
+use ringwork_cluster::operator::safety::{Difference, Safety, loss_text};
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::internal::scale;
 use ringwork_server::settings::shared::SharedValue;
@@ -190,7 +190,7 @@ impl Findings {
                 "see your program's 'entities recover', and docs/entity-operations.md",
             );
         }
-        for (is_problem, found) in &safety.differences {
+        for Difference { is_problem, text: found } in &safety.differences {
             self.add(
                 "settings",
                 *is_problem,

@@ -31,9 +31,17 @@ pub struct Safety {
     pub obstacles: Vec<String>,
     /// For each module, the partitions whose keys have lost data on all their replicas.
     pub lost: BTreeMap<String, Vec<u16>>,
-    /// How members differ from the cluster in their program or their number of copies, each with whether that needs
-    /// action now.
-    pub differences: Vec<(bool, String)>,
+    /// How members differ from the cluster in their program or their number of copies.
+    pub differences: Vec<Difference>,
+}
+
+/// One of [`Safety::differences`].
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Difference {
+    /// Whether it needs action now.
+    pub is_problem: bool,
+    /// What differs, in words.
+    pub text: String,
 }
 
 impl Safety {
@@ -163,7 +171,7 @@ fn lack_of_copies(node: &NodeCore, state: &ClusterState) -> Option<String> {
     Some(format!("{} has the only copies of some keys: {advice}", state.name_of(state.holder(range)?)))
 }
 
-fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<(bool, String)> {
+fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<Difference> {
     let record = node.record().current();
     let raise = raise(node, state, conditions);
     let copies = node.copies_written();
@@ -186,7 +194,7 @@ fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -
         }
     }
     found.extend(raise.map(|text| (false, text)));
-    found
+    found.into_iter().map(|(is_problem, text)| Difference { is_problem, text }).collect()
 }
 
 /// This node's part of [`Safety`], for a readiness probe: why it is not back in service since its start. Once it has
