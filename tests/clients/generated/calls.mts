@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import createClient from "openapi-fetch";
-import type { components, paths } from "./api.mjs";
+import type { paths } from "./api.mjs";
 
 const client = createClient<paths>({ baseUrl: process.argv[2] });
 const path = { key: "a/é b" };
@@ -22,7 +22,9 @@ for (const text of ["123", "null", "true", "", " a&b=c+%é", '"quoted"', "[1]", 
 }
 
 const filter = { name: "1", most: null };
-const shapes: components["schemas"]["Shape"][] = [{ kind: "circle", radius: 1.5 }, { kind: "label", text: "null" }];
+// The program has two types named Shape, so the route says which one is meant.
+type Written = NonNullable<paths["/echoes/{key}/write"]["post"]["requestBody"]>["content"]["application/json"];
+const shapes: Written["shapes"] = [{ kind: "circle", radius: 1.5 }, { kind: "label", text: "null" }];
 const [counts, opaque] = [{ a: 1 }, { level: 2 }];
 const json = JSON.stringify;
 const query = { filter: json(filter), shapes: json(shapes), counts: json(counts), opaque: json(opaque) };
