@@ -47,7 +47,7 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "401",
         &["token-needed", "wrong-token"],
-        "the token of a [visitor](visitors.md) is missing or refused",
+        "the JWT of a [visitor](visitors.md) is missing or refused",
         "",
     ),
     (
@@ -65,12 +65,12 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "400",
         &["bad-message"],
-        "a message of the [socket](browsers.md#the-protocol) is wrong, or past a limit",
+        "a [WebSocket message](browsers.md#the-protocol) is invalid, or exceeds a limit",
         "",
     ),
     ("429", &["too-many-logins"], "too many [logins](users.md) have failed within a minute", ""),
     ("500", &["failed"], "an internal operation failed, such as getting random bytes", ""),
-    ("403", &["foreign-origin"], "a web page of another site tried to make a change", ""),
+    ("403", &["foreign-origin"], "a cross-origin write from a page that CORS does not allow", ""),
     ("400", &["impossible-quorum"], "numbers that no preference list can fulfil, such as `r=4` of 3", ""),
     (
         "400",
@@ -94,7 +94,7 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "400",
         &["bad-body"],
-        "empty, cut off, compressed, not UTF-8, not a JSON object, an unknown or missing field",
+        "empty, truncated, compressed, not UTF-8, not a JSON object, an unknown or missing field",
         "",
     ),
     ("400", &["bad-prefix"], "a `prefix` over 128 bytes, or with a control character", ""),
@@ -157,16 +157,11 @@ pub(super) const REQUESTS: &[Row] = &[
     ),
     ("409", &["declined"], "an entity has returned the `error`, or a custom module has declined a write", ""),
     ("409", &["behind"], "an entity no longer has the events after this id", "read its state again"),
-    (
-        "409",
-        &["has-entities"],
-        "a backup's entities cannot be merged with others",
-        "restore into a new cluster",
-    ),
+    ("409", &["has-entities"], "the target of a restore already has entities", "restore into a new cluster"),
     (
         "409",
         &["archive-gap"],
-        "the logs no longer have what an archive needs",
+        "the Raft logs no longer have what an archive needs",
         "`backup --follow` takes a full backup",
     ),
     ("409", &["taken-over"], "a later `restore` writes to this standby, or has finished it", "run only one"),
@@ -241,7 +236,7 @@ pub(super) const REQUESTS: &[Row] = &[
         "",
     ),
     ("404", &["unknown-run"], "the key has no run of a workflow with this name; it may have ended", ""),
-    ("404", &["not-failing"], "no timer, message or effect with this id fails", ""),
+    ("404", &["not-failing"], "no failing timer, message or effect has this id", ""),
     ("404", &["not-quarantined"], "no call with this id is in quarantine", ""),
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),
 ];

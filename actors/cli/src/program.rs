@@ -110,7 +110,7 @@ enum Command {
     Export(ExportArguments),
     /// Writes the lines of an export.
     Import(ImportArguments),
-    /// Frees the disk space of deleted data now.
+    /// Runs a compaction, which frees the disk space of deleted data now.
     Compact(CompactArguments),
     /// Serves keys again whose data is lost on all replicas.
     AcceptLoss(AcceptLossArguments),

@@ -33,7 +33,7 @@ pub struct StartArguments {
     /// member with --join.
     #[arg(long)]
     rebuild: bool,
-    /// Start a node that has no other copies although its store is damaged, without the data that is lost. The
+    /// Start a node whose store is damaged and whose data has no other replicas, and give up the lost data. The
     /// damaged files are kept. Members of a cluster heal without it.
     #[arg(long, conflicts_with = "rebuild")]
     accept_loss: bool,

@@ -122,9 +122,9 @@ enum AnyCommand {
     Props(buckets::PropsArguments),
     /// Find keys by a secondary index.
     Query(queries::QueryArguments),
-    /// Read a counter, set, map or HyperLogLog.
+    /// Read a CRDT: a counter, set, map or HyperLogLog.
     Fetch(datatypes::FetchArguments),
-    /// Change a counter, set, map or HyperLogLog.
+    /// Change a CRDT: a counter, set, map or HyperLogLog.
     Update(datatypes::UpdateArguments),
     /// Run a MapReduce job.
     Mapreduce(queries::JobArguments),

@@ -50,13 +50,13 @@ macro_rules! counters {
 counters! {
     /// Vnodes that were started.
     vnode_starts,
-    /// Turns that panicked; each ended its vnode.
+    /// Vnode callbacks that panicked; each crashed its vnode.
     vnode_panics,
     /// Vnodes that were restarted after a panic.
     vnode_restarts,
     /// Vnodes that could not be opened.
     vnode_start_failures,
-    /// Turns that ended with an error of the module.
+    /// Vnode callbacks that returned a module's error.
     vnode_errors,
     /// Requests refused because a vnode's or the store's queue was full.
     requests_overloaded,
@@ -100,9 +100,9 @@ counters! {
     datagrams_refused,
     /// Datagrams and gossip messages dropped because too many were waiting.
     datagrams_dropped,
-    /// Batches of writes that were committed together.
+    /// Group commits: batches of writes committed together.
     storage_commits,
-    /// Writes in these batches.
+    /// Writes in group commits.
     storage_writes,
     /// Times the store was synced to disk.
     storage_syncs,
@@ -122,7 +122,7 @@ counters! {
     link_bytes_sent,
     /// Bytes read from other nodes.
     link_bytes_received,
-    /// Write calls for these bytes.
+    /// Write calls on connections to other nodes.
     link_writes,
     /// Messages to other nodes refused because too many were waiting.
     sends_refused,

@@ -63,7 +63,7 @@ pub enum SearchCommand {
     /// Show, store and delete schemas.
     #[command(subcommand)]
     Schema(SchemaCommand),
-    /// Show how far each node is with its indexes.
+    /// Show the indexing progress of each node.
     #[command(after_help = "Example:\n  ringwork search status")]
     Status(NodeArguments),
 }
@@ -164,7 +164,7 @@ pub enum SchemaCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Store a schema, with the lists of words that lie beside it. Indexes that use it are built anew.
+    /// Store a schema, with the word lists in its directory. Indexes that use it are rebuilt.
     #[command(after_help = "Example:\n  ringwork search schema put library library.xml")]
     Put {
         /// The schema.

@@ -152,11 +152,11 @@ pub fn configured(settings: &Settings) -> Module {
 
     Module::lazy::<OfItems<Documents>>(())
         .metric(gauge("ringwork_search_indexes", "Indexes on this node.", |_| 1))
-        .metric(gauge("ringwork_search_documents", "Documents in them.", |index| index.documents))
-        .metric(gauge("ringwork_search_index_bytes", "Their size on disk.", |index| index.bytes))
+        .metric(gauge("ringwork_search_documents", "Indexed documents.", |index| index.documents))
+        .metric(gauge("ringwork_search_index_bytes", "Index size on disk.", |index| index.bytes))
         .metric(gauge(
             "ringwork_search_partitions_indexing",
-            "Partitions that they cannot answer for yet.",
+            "Partitions that are still being indexed.",
             |index| index.partitions.saturating_sub(index.partitions_ready) as u64,
         ))
         .routes_over(move |node, app| {

@@ -18,7 +18,7 @@ const EARLIER_MESSAGES: usize = 20;
 const ATTEMPTS_MAX: u32 = 8;
 const HELP: &str = "\
 Shows the last 20 messages, and new ones as they come. Lines are edited as in a shell; Ctrl-D or
-Ctrl-C ends. If the node fails, it goes on at another member, and no line is stored twice. Finding
+Ctrl-C ends. If the node fails, it fails over to another member, and no line is stored twice. Finding
 the members needs admin.read; without that, name them with --also.
 
 Example:

@@ -52,7 +52,7 @@ use std::time::Duration;
 const BACKUP_HELP: &str = "\
 A backup has every write that was acknowledged before it began, of all modules, and the users, the
 modules' definitions and shared settings. Each run adds a numbered directory. The first one is full;
-the following ones have only what has changed.
+the following ones are incremental: they have only what has changed.
 
 Examples:
   ringwork backup /srv/backups/ringwork
@@ -101,10 +101,11 @@ pub(crate) struct BackupArguments {
     /// While nodes are down, go on with one copy of each key instead of a majority.
     #[arg(long, conflicts_with = "verify")]
     allow_partial: bool,
-    /// Keep running, and archive the changes of entities each second. --node takes several, with commas.
+    /// Continuous backup: archive the changes of entities each second. --node may list several URLs,
+    /// separated by commas.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial"])]
     follow: bool,
-    /// How far back the archive reaches at least. What is older is removed.
+    /// The archive's retention: how far back a point-in-time restore can go at least. Older files are removed.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = humantime::parse_duration)]
     #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
     keep: Duration,
@@ -112,7 +113,7 @@ pub(crate) struct BackupArguments {
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = humantime::parse_duration)]
     #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
     full_every: Duration,
-    /// Tell the cluster that no archive follows it any more. The files stay.
+    /// Tell the cluster to stop keeping log entries for the archive. The files stay.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial", "follow"])]
     stop: bool,
     #[command(flatten)]
@@ -142,13 +143,14 @@ pub(crate) struct RestoreArguments {
     /// The backup to restore; by default the last one that is finished.
     #[arg(long)]
     number: Option<u32>,
-    /// The second of an archive to restore entities to, in UTC; by default its last one.
+    /// Point-in-time restore of entities from an archive: the time in UTC; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "number")]
     at: Option<u64>,
-    /// Keep running, and make the cluster a standby for the archive's entities. --node takes several, with commas.
+    /// Keep running, and make the cluster a standby for the archive's entities. --node may list several URLs,
+    /// separated by commas.
     #[arg(long, conflicts_with = "at", conflicts_with_all = NOT_FOR_STANDBYS)]
     follow: bool,
-    /// Let a standby catch up and serve. With --follow, it waits for 'entities close' at the source.
+    /// Fail over: let a standby catch up, then promote it. With --follow, it waits for 'entities close' at the source.
     #[arg(long, conflicts_with_all = NOT_FOR_STANDBYS)]
     finish: bool,
     /// Serve although a gap or a damaged file keeps the standby from catching up.

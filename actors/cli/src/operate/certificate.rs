@@ -56,13 +56,14 @@ enum CertificateCommand {
         #[arg(long, value_name = "DAYS", default_value_t = 365,
               value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
-        /// The name of the cluster in the certificates, if the authority signs for several or is from elsewhere.
+        /// The name of the cluster in the certificates, if the certificate authority (CA) is external or
+        /// signs for several clusters.
         #[arg(long, value_name = "NAME")]
         cluster: Option<String>,
-        /// Create a new authority, too. Nodes trust both at first; see docs/security.md.
+        /// Rotate the certificate authority (CA): create a new one. Nodes trust both at first; see docs/security.md.
         #[arg(long)]
         new_authority: bool,
-        /// Trust only the newest authority from now on.
+        /// Trust only the newest certificate authority (CA) from now on.
         #[arg(long, conflicts_with = "new_authority")]
         forget_old_authorities: bool,
         /// Which node to ask for the members.

@@ -11,7 +11,7 @@ use std::time::Duration;
 const ASKED_EVERY: Duration = Duration::from_millis(200);
 const HELP: &str = "\
 A node does this by itself soon after much was deleted. The command does it now, for one node, and
-waits for the store; modules' own files follow in the background. A deletion keeps a small record until
+waits for the store; modules' own files follow in the background. A deletion keeps a tombstone until
 it expires, after ten days by default. Ctrl-C ends only the waiting.";
 
 /// Arguments of `ringwork compact`.

@@ -11,9 +11,9 @@ use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 const OUTBOX_HELP: &str = "\
-Modules set timers, send each other messages and start effects. One that fails is tried again after
-1, 2, 4, ... seconds, at least once an hour, and is given up after 32 attempts. Any node answers for
-the whole cluster.
+Modules set timers, send each other messages and start effects. One that fails is retried with
+exponential backoff (1, 2, 4, ... seconds, at most an hour), and is given up after 32 attempts. Any
+node answers for the whole cluster.
 
 Examples:
   ringwork outbox list
@@ -29,19 +29,19 @@ pub(crate) struct OutboxArguments {
 
 #[derive(Subcommand)]
 enum OutboxCommand {
-    /// Shows those whose last attempt has failed.
+    /// Shows the timers, messages and effects whose last attempt has failed.
     List {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Tries one of them again now, or all.
+    /// Retries a failing timer, message or effect now; without an id, all of them.
     Retry {
         /// Its id, as 'list' shows it.
         id: Option<CallId>,
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Deletes one of them.
+    /// Deletes a failing timer, message or effect.
     Drop {
         /// Its id, as 'list' shows it.
         id: CallId,

@@ -10,9 +10,10 @@ use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 const HELP: &str = "\
-A call that crashes a node, or never returns, is refused from then on. After two calls at one key the
-method is closed for that key, and after calls at three keys for all. Release it when the program is
-corrected: otherwise it ends a node again. Any node answers for the whole cluster.
+A call that crashes a node, or never returns, is refused from then on. After two such calls at one key,
+the whole method is refused for that key. After such calls at three keys, it is refused for all keys.
+Release a call only after you have fixed the program, or it crashes a node again. Any node answers for
+the whole cluster.
 
 Examples:
   ringwork quarantine list
@@ -33,7 +34,7 @@ enum QuarantineCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Lets one of them run again, or all, and retries their timers, messages and effects.
+    /// Releases one quarantined call, or all, and retries their timers, messages and effects.
     Release {
         /// Its id, as 'list' shows it.
         id: Option<String>,

@@ -57,15 +57,16 @@ enum ReplicationCommand {
     Compare(PollArguments),
     /// Stops sending. Changes are sent later.
     Pause(LinkArguments),
-    /// Goes on sending.
+    /// Resumes sending.
     Resume {
         #[command(flatten)]
         link: LinkArguments,
-        /// Also if the link has expired, or the two sides have gone apart. Deleted data may then stay, or come back.
+        /// Resume even if the link has expired, or the two clusters have diverged. Deleted data may then
+        /// stay, or come back.
         #[arg(long)]
         accept_old_data: bool,
     },
-    /// Removes a link, or with a cluster's id stops accepting that one's. All data stays.
+    /// Removes a link. Given a cluster's id, stops accepting the link from that cluster. All data stays.
     Remove(LinkArguments),
     /// Copies the definitions of the modules that the target lacks.
     CopyDefinitions {
@@ -74,7 +75,7 @@ enum ReplicationCommand {
         /// Also users and roles. The link's user needs admin.users at the target for this.
         #[arg(long)]
         users: bool,
-        /// Also give the target the definitions that differ there. This loses no data, and changes no user.
+        /// Also overwrite the target's definitions where they differ. This loses no data, and changes no user.
         #[arg(long)]
         replace: bool,
     },
@@ -119,16 +120,16 @@ struct AddArguments {
     /// Send only this module. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     module: Vec<String>,
-    /// Post JSON Lines to the URL, which is not a cluster.
+    /// Change data capture: post changes as JSON Lines to a webhook at the URL, instead of to a cluster.
     #[arg(long)]
     stream: bool,
     /// A file NAME.token with the token for the target. Each node needs it at this path.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The certificate of the target's authority, if the system does not trust that.
+    /// The certificate of the target's certificate authority (CA), if the system does not trust it.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// The most that all nodes send in a second, such as 10MiB.
+    /// The rate limit for all nodes together, in bytes per second, such as 10MiB.
     #[arg(long, value_name = "RATE", value_parser = rate)]
     bytes_per_second: Option<Rate>,
     /// Allow http:// to other machines, in a network that you trust.
@@ -137,7 +138,7 @@ struct AddArguments {
     /// Allow a target that has data, or an expired link. Deleted data may then stay, or come back.
     #[arg(long)]
     accept_old_data: bool,
-    /// Give the target the definitions that differ there. This loses no data.
+    /// Overwrite the target's definitions where they differ. This loses no data.
     #[arg(long, conflicts_with = "stream")]
     replace_definitions: bool,
 }

@@ -214,22 +214,20 @@ impl RepairMonitor {
             "Age of the oldest comparison that found a pair equal.",
             &|line| line.oldest_ms.unwrap_or(0),
         );
-        write("trees_ready", GAUGE, "Partitions whose trees are up to date.", &|line| {
-            line.trees_ready as u64
-        });
-        write("trees_in_doubt", GAUGE, "Partitions whose trees are to be built.", &|line| {
+        write("trees_ready", GAUGE, "Partitions with current hash trees.", &|line| line.trees_ready as u64);
+        write("trees_in_doubt", GAUGE, "Partitions that need new hash trees.", &|line| {
             (line.trees_in_doubt + line.trees_building) as u64
         });
 
-        write("builds_total", COUNTER, "Times that trees were built from items.", &|line| line.builds);
-        write("corrected_total", COUNTER, "Builds that found the trees there were wrong.", &|line| {
+        write("builds_total", COUNTER, "Builds of hash trees from stored items.", &|line| line.builds);
+        write("corrected_total", COUNTER, "Builds that found the old hash trees wrong.", &|line| {
             line.corrected
         });
         write("equal_total", COUNTER, "Comparisons that found both sides equal.", &|line| line.equal);
         write("differed_total", COUNTER, "Comparisons that found differences.", &|line| line.differed);
-        write("failed_total", COUNTER, "Comparisons that did not come to their end.", &|line| line.failed);
-        write("items_sent_total", COUNTER, "Items that other replicas took in.", &|line| line.items_sent);
-        write("items_fetched_total", COUNTER, "Items taken in from other replicas.", &|line| {
+        write("failed_total", COUNTER, "Anti-entropy comparisons that were aborted.", &|line| line.failed);
+        write("items_sent_total", COUNTER, "Items repaired on other replicas.", &|line| line.items_sent);
+        write("items_fetched_total", COUNTER, "Items fetched from other replicas.", &|line| {
             line.items_fetched
         });
     }

@@ -12,7 +12,7 @@ pub fn prometheus(progress: &HandoffSnapshot) -> String {
 /// Adds all metrics of transfers.
 #[doc(hidden)]
 pub fn add_metrics(progress: &HandoffSnapshot, metrics: &mut Metrics) {
-    let mut running = metrics.gauge("handoff_running", "Transfers that run.");
+    let mut running = metrics.gauge("handoff_running", "Running transfers.");
     for direction in Direction::ALL {
         for kind in KIND_WORDS {
             let lines = progress.running.iter();

@@ -222,7 +222,7 @@ pub fn add_metrics(node: &NodeCore, metrics: &mut ringwork_platform::metrics::Me
             "Attempts of timers, messages and effects that this node has made.",
             &node.modules.attempts,
         ),
-        ("failures", "Those of them that have failed.", &node.modules.failures),
+        ("failures", "Outbox attempts that have failed.", &node.modules.failures),
         (
             "given_up",
             "Timers, messages and effects that this node has stopped trying.",
@@ -234,9 +234,9 @@ pub fn add_metrics(node: &NodeCore, metrics: &mut ringwork_platform::metrics::Me
     }
 
     let backlogs = node.backlogs();
-    let help = "Timers, messages and effects that are due, and wait for a place on this node.";
+    let help = "Timers, messages and effects that are due, and wait for a concurrency slot here.";
     metrics.gauge("outbox_due", help).set(backlogs.iter().map(|backlog| backlog.jobs).sum::<u64>());
     let oldest_ms = backlogs.iter().map(|backlog| backlog.oldest_age_ms).max().unwrap_or(0);
-    let help = "For how long the oldest of them has been due.";
+    let help = "How long the oldest waiting job has been due.";
     metrics.gauge("outbox_oldest_due_seconds", help).set(oldest_ms as f64 / 1000.0);
 }

@@ -127,7 +127,7 @@ pub(crate) fn describe(api: &mut Api) {
         .answers::<ElementPage>(200);
     api.route(&format!("GET {LARGEST}"), "The keys with the largest collections")
         .answers::<Vec<LargeKey>>(200);
-    api.route(&format!("POST {REINDEX}"), "Builds the indexes of an entity again")
+    api.route(&format!("POST {REINDEX}"), "Rebuilds the indexes of an entity")
         .needs("entity", entity(), "Its name")
         .answers::<Value>(200);
 

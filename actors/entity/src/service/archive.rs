@@ -82,7 +82,7 @@ pub(super) fn describe(api: &mut Api) {
         .takes::<ArchiveOrder>()
         .answers_with(200, Some(BINARY));
     api.route(&post(STOP), "Keeps no more entries for an archive").answers::<Value>(200);
-    api.route(&post(STANDBY), "Claims a standby, or notes how far it is")
+    api.route(&post(STANDBY), "Claims a standby, or records its progress")
         .takes::<StandbyOrder>()
         .answers::<Standby>(200);
     api.route(&post(APPLY), "Writes rows of an archive to a standby")
@@ -91,7 +91,7 @@ pub(super) fn describe(api: &mut Api) {
         .needs("batch", number(0, i64::MAX as u64), "The number of the batch")
         .takes_bytes()
         .answers::<Value>(200);
-    api.route(&post(REPAIR), "Puts a key of a backup back").takes_bytes().answers::<bool>(200);
+    api.route(&post(REPAIR), "Restores a key from a backup").takes_bytes().answers::<bool>(200);
     api.route(&post(CLOSE), "Closes or opens all entities").takes::<CloseOrder>().answers::<Value>(200);
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Shows the leader, the voters and the state of each group, and the indexes
+    /// Shows the leader, the voters and the state of each Raft group, and the indexes
     Status(NodeArguments),
     /// Lists the keys of an entity
     Keys(KeysArguments),
@@ -36,19 +36,19 @@ enum Command {
     Show(ShowArguments),
     /// Lists the runs of workflows, and what they wait for
     Runs(runs::ListArguments),
-    /// Tries a failing or stuck run again now
+    /// Retries a failing or stuck workflow run
     Retry(runs::RunArguments),
-    /// Cancels a run: its waits end, and it can undo what it did
+    /// Cancels a workflow run: its waits are interrupted, and it can run its compensation
     Cancel {
         #[command(flatten)]
         run: runs::RunArguments,
-        /// End it at once, without undoing anything.
+        /// Terminate the run at once, without compensation.
         #[arg(long)]
         force: bool,
     },
     /// Lists the keys with the largest collections
     Largest(NodeArguments),
-    /// Builds the indexes of an entity again. Their queries are refused meanwhile
+    /// Rebuilds the indexes of an entity. Their queries are refused meanwhile
     Reindex {
         /// The name of the entity.
         entity: String,
@@ -64,16 +64,16 @@ enum Command {
     },
     /// Deletes the state, the runs and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
-    /// Makes all entities refuse calls and stop their jobs, so that a standby can take over without a loss
+    /// Makes all entities refuse calls and stop their jobs, for a failover or failback without data loss
     Close(NodeArguments),
-    /// Lets closed entities serve again. No standby must have taken over
+    /// Lets closed entities serve again. Never use it after a standby has taken over: both would accept writes
     Open(NodeArguments),
     /// Writes the client for browsers, client.js and client.d.ts. It needs no node
     Typescript {
         /// Where the files go.
         directory: std::path::PathBuf,
     },
-    /// Restarts the groups that have lost their majority for good
+    /// Restarts the Raft groups that have permanently lost their majority
     #[command(after_help = RECOVER_HELP)]
     Recover {
         /// Do it. Without this flag the groups are only listed.
@@ -88,10 +88,10 @@ enum Command {
 struct KeysArguments {
     /// The name of the entity.
     entity: String,
-    /// Only keys that begin with this text.
+    /// Only keys with this prefix.
     #[arg(long)]
     prefix: Option<String>,
-    /// At most so many keys.
+    /// The maximum number of keys.
     #[arg(long)]
     limit: Option<usize>,
     #[command(flatten)]
@@ -106,7 +106,7 @@ struct ShowArguments {
     key: String,
     /// List the elements of this collection instead.
     field: Option<String>,
-    /// At most so many elements.
+    /// The maximum number of elements.
     #[arg(long, requires = "field")]
     limit: Option<usize>,
     /// Begin with the last element.

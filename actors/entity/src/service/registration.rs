@@ -85,7 +85,7 @@ fn with_operations(modules: Modules) -> Modules {
     }
     modules.routes(admin::routes).routes(runs::routes).routes(archive::routes).named_command(
         "entities",
-        "Shows entities and their groups, and repairs keys",
+        "Shows entities and their Raft groups, and repairs keys",
         commands::run,
     )
 }

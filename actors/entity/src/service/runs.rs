@@ -24,8 +24,8 @@ pub(super) const RETRY: &str = "/admin/entities/runs/retry";
 pub(super) const CANCEL: &str = "/admin/entities/runs/cancel";
 pub(super) const DROP: &str = "/admin/entities/runs/drop";
 const CONTROLS: [(&str, Control, &str); 3] = [
-    (RETRY, Control::Retry, "Tries a failing or stuck run again now"),
-    (CANCEL, Control::Cancel, "Cancels a run, which can then undo what it did"),
+    (RETRY, Control::Retry, "Retries a failing or stuck workflow run"),
+    (CANCEL, Control::Cancel, "Cancels a run, which can then compensate"),
     (DROP, Control::Drop, "Ends a run at once"),
 ];
 const PAGE_KEYS: usize = 100;

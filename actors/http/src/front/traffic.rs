@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const NAME: &str = "ringwork_request_duration_seconds";
-const HELP: &str = "Time until the head of the answer, by `module`, `verb` and `outcome`: `done`, `invalid` (4xx), \
+const HELP: &str = "Latency until the response head, by `module`, `verb` and `outcome`: `done`, `invalid` (4xx), \
     `refused`, `unknown` or `failed`. Its `_count` is the number of requests.";
 /// The upper ends of the buckets.
 pub const BOUNDS_SECONDS: [f64; 15] =

@@ -10,7 +10,7 @@ use std::io::Write;
 use std::time::Duration;
 
 const PROPS_HELP: &str = "\
-A value is JSON, or else a text. The properties are printed afterwards.
+A value is JSON, or else a string. The properties are printed afterwards.
 
 Examples:
   ringwork kv props fruit

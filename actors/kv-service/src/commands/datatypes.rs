@@ -12,7 +12,8 @@ Prints the value as JSON. With --json it also prints the context, for a later re
 Example:
   ringwork kv fetch carts ann --type sets";
 
-const UPDATE_HELP: &str = r#"A removal covers what the read of --context has seen, or else what a read sees now.
+const UPDATE_HELP: &str = r#"A removal affects only the additions seen by the read that returned --context.
+Without --context, it affects those that a read sees now.
 
 Examples:
   ringwork kv update visits home 1 --type counters

@@ -77,7 +77,7 @@ pub(super) fn add_metrics(core: &NodeCore, metrics: &mut Metrics) {
             "Damaged keyspaces, journals and files in `store.damaged`.",
             health.scrubbing.kept,
         ),
-        ("store_damage_kept_bytes", "Their size.", health.scrubbing.kept_bytes),
+        ("store_damage_kept_bytes", "Size of `store.damaged`.", health.scrubbing.kept_bytes),
     ] {
         metrics.gauge(name, help).set(value);
     }

@@ -53,7 +53,7 @@ fn add_cluster(state: &AppState, metrics: &mut Metrics) {
     metrics
         .gauge("partitions_lost", "Partitions whose data is lost on all replicas, counted for each module.")
         .set(lost);
-    metrics.gauge("copies", "The number of copies that each key has.").set(state.core.copies());
+    metrics.gauge("copies", "The replication factor: replicas of each key.").set(state.core.copies());
 
     let mut members = metrics.gauge("members", "Members by the `state` in which this node sees them.");
     for (word, seen) in
@@ -86,7 +86,7 @@ fn add_resources(state: &AppState, metrics: &mut Metrics) {
             state.modules.memory_bytes_max,
         ),
         ("open_files", "Open files and sockets.", process::open_files()),
-        ("open_files_limit", "How many the process may have.", Some(open_files::allowed() as u64)),
+        ("open_files_limit", "The limit of open files.", Some(open_files::allowed() as u64)),
         ("store_bytes", "Size of the store's tables and journals.", usage.map(|usage| usage.used_bytes)),
         ("disk_free_bytes", "Free space on the store's disk.", usage.map(|usage| usage.free_bytes)),
         ("disk_size_bytes", "Size of the store's disk.", usage.map(|usage| usage.disk_bytes)),
@@ -144,15 +144,15 @@ fn add_security(state: &AppState, metrics: &mut Metrics) {
 fn add_visitors(state: &AppState, metrics: &mut Metrics) {
     let visitors = state.security.visitors();
     let (keys, failure) = visitors.map(|it| it.key_status()).unwrap_or_default();
-    metrics.gauge("visitor_keys", "Known keys of the identity provider.").set(keys);
+    metrics.gauge("visitor_keys", "Keys in the identity provider's JWKS.").set(keys);
     metrics
-        .gauge("visitor_keys_failing", "Whether the last attempt to renew those keys has failed.")
+        .gauge("visitor_keys_failing", "Whether the last attempt to refresh the JWKS has failed.")
         .set(failure.is_some());
 
     let sockets = visitors.map_or(0, |it| it.quotas.sockets());
     metrics.gauge("visitor_sockets", "Open sockets and streams of visitors.").set(sockets);
     let failed = visitors.map_or(0, |it| it.logins_failed.value());
-    metrics.counter("visitor_logins_failed", "Tokens of visitors that were not accepted.").set(failed);
+    metrics.counter("visitor_logins_failed", "JWTs of visitors that were not accepted.").set(failed);
     let limited = visitors.map_or(0, |it| it.quotas.refusals());
     metrics.counter("visitor_requests_limited", "Requests refused by a limit for visitors.").set(limited);
 }

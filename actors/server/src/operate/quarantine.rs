@@ -118,8 +118,7 @@ pub(super) fn add_metrics(node: &NodeCore, metrics: &mut Metrics) {
         *counts.entry((call.module, shown_key(&call.key), call.method)).or_default() += 1;
     }
 
-    let help =
-        "Calls that have ended a node of the cluster and are refused, by `module`, `key` and `method`.";
+    let help = "Calls that have crashed or blocked a node and are refused, by `module`, `key` and `method`.";
     let mut series = metrics.gauge("quarantined_calls", help);
     for ((module, key, method), count) in counts {
         series.with(&[("module", &module), ("key", &key), ("method", &method)], count);

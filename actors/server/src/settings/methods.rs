@@ -11,8 +11,8 @@ declare!(SettingsOfModule::of::<MethodSettings>());
 section! {
     /// The code of authors.
     MethodSettings at "runtime" {
-        /// How long a method, handler, command or effect may keep its thread without awaiting. A thread cannot be
-        /// stopped, so the node then puts the call into quarantine and ends. An actor with its own thread gets 40
+        /// How long a method, handler, command or effect may block its thread without awaiting. A thread cannot be
+        /// stopped, so the node then quarantines the call and exits. An actor with its own thread gets 40
         /// times as long.
         blocking_timeout: Span = Span::from_secs(15),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };

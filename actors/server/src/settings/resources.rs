@@ -25,8 +25,9 @@ section! {
     /// Memory.
     MemorySettings at "node" {
         /// The memory that the node may use. It sizes the cache, the write buffers and the queues, except those
-        /// that are set to another value than their default. With 0 it is the limit of the container or the
-        /// systemd unit; without one, all have their defaults. Modules that keep their data in memory need more.
+        /// set to a non-default value. With 0 it is the limit of the container or the systemd unit;
+        /// without such a limit, all sizes keep their defaults. Modules that keep their data in memory need
+        /// more.
         memory_bytes_max: Size = Size::from_bytes(0), Kind::Size { min: Size::from_bytes(0), max: BYTES_MAX };
     }
 }

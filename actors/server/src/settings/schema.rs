@@ -93,8 +93,8 @@ section! {
         /// A separate IP address and port for operators: `/admin/…` and `/metrics` are served there instead
         /// of at `http.address`. Empty to use one address.
         operators_address: String = String::new(), Kind::OptionalAddress;
-        /// Web origins whose pages may send requests from browsers, such as `https://shop.example`. Browsers
-        /// block all others.
+        /// The CORS allowlist: origins whose pages may send requests from browsers, such as
+        /// `https://shop.example`. Browsers block all others.
         allowed_origins: Vec<String> = Vec::new(), Kind::Origins { max: ORIGINS_MAX };
     }
 }
@@ -102,7 +102,7 @@ section! {
 section! {
     /// Encryption, authentication and permissions: see docs/security.md.
     SecuritySettings at "security" {
-        /// Accept only encrypted connections, from nodes with a certificate of the cluster and from clients
+        /// Accept only TLS connections, from nodes with a certificate of the cluster (mutual TLS) and from clients
         /// that log in. The node then needs a certificate to start. Clients on the same machine may log in
         /// without encryption. Use `ringwork set` to enable it on a running cluster.
         required: bool = false, Kind::Flag;
@@ -147,7 +147,7 @@ section! {
         /// `disk` keeps the data in files below `node.data_dir`. `memory` loses all data when the process
         /// exits; use it only for tests and experiments.
         engine: Engine = Engine::Disk, Kind::Choice(&["disk", "memory"]);
-        /// When this node acknowledges a write. `sync`: after a flush to disk; this survives power loss and
+        /// When this node acknowledges a write. `sync`: after a flush to disk (fsync); this survives power loss and
         /// costs the time of the flush. `interval`: once the operating system has it, with a flush every
         /// `store.sync_interval`; a crash of the node loses nothing, and power loss up to one interval of
         /// this node's copy. `os`: the operating system decides when to flush, often after half a minute. Use
@@ -180,10 +180,10 @@ section! {
     /// The number of replicas, and how many of them a request waits for. A request may override these
     /// numbers.
     QuorumSettings at "quorum" {
-        /// The number of vnodes that store each item, on distinct nodes if there are enough; a single node
-        /// stores all replicas. 1 means no redundancy; each further replica costs disk space and time. At
-        /// most `cluster.ring_size`. It belongs to the cluster: a higher value takes effect when all members have
-/// it, and a lower one is refused.
+        /// The replication factor: the number of vnodes that store each item, on distinct nodes if there are
+        /// enough; a single node stores all replicas. 1 means no redundancy; each further replica costs disk
+        /// space and time. At most `cluster.ring_size`. It belongs to the cluster: a higher value takes
+        /// effect when all members have it, and a lower one is refused.
         n_val: usize = limits::N_VAL_DEFAULT, Kind::Count { min: 1, max: limits::N_VAL_MAX as u64 };
         /// How many replicas a read waits for: a number up to `quorum.n_val`, or `one`, `quorum` (more than
         /// half) or `all`. If `quorum.r` plus `quorum.w` exceeds `quorum.n_val`, a read sees the latest write
@@ -225,7 +225,7 @@ section! {
     /// Anti-entropy: replicas compare their data in the background and exchange the differences.
     RepairSettings at "repair" {
         /// Maximum concurrent exchanges per service on this node. An exchange is the detailed comparison of
-        /// two replicas whose hash tree roots differ. 0 turns anti-entropy off on this node: it keeps no
+        /// two replicas whose hash (Merkle) tree roots differ. 0 turns anti-entropy off on this node: it keeps no
         /// trees, and other nodes cannot compare with it. Only read repair then fixes differences.
         exchanges: u32 = 2, Kind::Count { min: 0, max: limits::REPAIR_EXCHANGES_MAX as u64 };
         /// How often each pair of replicas is compared, load permitting. Comparing equal replicas costs about

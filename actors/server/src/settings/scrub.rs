@@ -16,8 +16,8 @@ section! {
         /// data. The tables are also verified after each start.
         scrub_interval: Span = Span::from_secs(SCRUB_INTERVAL.as_secs()),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(365 * 86_400) };
-        /// How fast the tables are read for that. If a pass takes longer than `store.scrub_interval`, the next one
-        /// follows at once.
+        /// The rate limit of the scrub that verifies the tables. If a pass takes longer than
+        /// `store.scrub_interval`, the next one follows at once.
         scrub_bytes_per_second: Size = Size::from_bytes(SCRUB_BYTES_PER_SECOND),
             Kind::Size { min: Size::from_bytes(64 * 1024), max: Size::from_bytes(1 << 34) };
     }

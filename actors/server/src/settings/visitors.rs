@@ -11,33 +11,36 @@ use std::net::IpAddr;
 declare!(SettingsOfModule::of::<VisitorSettings>());
 
 section! {
-    /// An application's own users, who log in with a JWT. Use the same values on all nodes.
+    /// The application's end users (visitors), who log in with a JWT. Use the same values on all nodes.
     VisitorSettings at "visitors" {
         /// The identity provider, exactly as in the claim `iss`. Without it, no JWT is accepted.
         issuer: String = String::new(), Kind::TEXT;
-        /// What the claim `aud` must have. For ID tokens, that is the client id of the application.
+        /// The audience that the claim `aud` must contain. For ID tokens, that is the client id of the application.
         audience: String = String::new(), Kind::TEXT;
-        /// A file or an HTTPS address with the provider's keys, as a JSON Web Key Set. By default the issuer's
-        /// OpenID configuration names it.
+        /// A file or an HTTPS URL with the provider's keys, as a JSON Web Key Set (JWKS). By default it is
+        /// found by OpenID Connect (OIDC) discovery at the issuer.
         keys: String = String::new(), Kind::TEXT;
-        /// How often the keys are read again, and so how long a withdrawn one still counts. New ones count at once.
+        /// How often the JWKS is refreshed, and so how long a revoked key is still accepted. After a key
+        /// rotation, new keys are accepted at once.
         keys_interval: Span = Span::from_secs(60),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
         /// The claim that names a visitor. Choose one that is unique, and that visitors cannot change.
         id_claim: String = "sub".to_owned(), Kind::TEXT;
-        /// How far the clocks of the provider and the node may differ.
+        /// The clock skew that is allowed between the identity provider and the node.
         clock_tolerance: Span = Span::from_secs(10),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(300) };
         /// Whether the token `dev:NAME` logs in as any visitor. `dev` sets it. It never works in a secured cluster.
         development_login: bool = false, Kind::Flag;
-        /// Where browsers reach the nodes, if no proxy is in front. Pages from there may open sockets at all nodes.
+        /// The public URLs of the nodes, if no proxy is in front of them. Pages from these origins may open
+        /// WebSockets at all nodes.
         urls: Vec<String> = Vec::new(), Kind::Origins { max: 64 };
-        /// Requests and socket messages of one visitor at one node. Ten times as many can come at once. Without a
-        /// login, this and the next two limits count for each address.
+        /// The rate limit for requests and WebSocket messages of one visitor at one node. A burst may be ten
+        /// times as large. For anonymous visitors, this and the next two limits apply per IP address.
         requests_per_second: u32 = 50, Kind::Count { min: 1, max: 10_000_000 };
-        /// Keys that one visitor may create through one node. They can come at once.
+        /// The rate limit for keys that one visitor creates through one node. A burst may use the whole hour's quota.
         new_keys_per_hour: u32 = 600, Kind::Count { min: 0, max: 1_000_000_000 };
-        /// Sockets and streams of one visitor at one node. All together get three quarters of `http.connections_max`.
+        /// Maximum WebSockets and streams of one visitor at one node. All visitors together may use three
+        /// quarters of `http.connections_max`.
         sockets_max: usize = 16, Kind::Count { min: 1, max: 1_048_576 };
     }
 }

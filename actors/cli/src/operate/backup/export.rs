@@ -42,7 +42,7 @@ pub(crate) struct ExportArguments {
     /// The backup to read; by default the last one that is finished.
     #[arg(long, requires = "from")]
     number: Option<u32>,
-    /// The second of an archive to read entities at, in UTC; by default its last one.
+    /// The point in time at which to read an archive's entities, in UTC; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "from")]
     #[arg(conflicts_with_all = ["number", "allow_partial"])]
     at: Option<u64>,

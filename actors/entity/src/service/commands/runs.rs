@@ -19,10 +19,10 @@ const WRITTEN_MS_MAX: u64 = 253_402_300_799_000;
 pub(super) struct ListArguments {
     /// Only the runs of this entity.
     entity: Option<String>,
-    /// Only those that wait for an operator or another program.
+    /// Only stuck runs, which wait for an operator or a deploy.
     #[arg(long)]
     stuck: bool,
-    /// At most so many runs.
+    /// The maximum number of runs.
     #[arg(long)]
     limit: Option<usize>,
     #[command(flatten)]
