@@ -4,7 +4,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// An order for some of five teas.
+/// Stocks five units of tea, and places an order for `count` of them.
 fn placed(count: u32) -> FlowTest<Order> {
     let settings = Settings { partner_url: None, pay_within_seconds: None };
     let mut test = FlowTest::<Order>::new("17", 0).with_shared(settings);
@@ -13,11 +13,14 @@ fn placed(count: u32) -> FlowTest<Order> {
     test
 }
 
-/// The stage and the free stock, an hour later.
+/// Lets an hour pass, and returns the order's stage and the free stock.
 fn end(test: &mut FlowTest<Order>) -> (Stage, u64) {
     test.advance(HOUR);
     assert!(test.runs().is_empty());
-    (test.call(|order, _| order.stage), test.call_at::<Stock, _>("tea", |stock, _| stock.free))
+
+    let stage = test.call(|order, _| order.stage);
+    let free = test.call_at::<Stock, _>("tea", |stock, _| stock.free);
+    (stage, free)
 }
 
 #[test]
@@ -25,7 +28,9 @@ fn a_paid_order_ships() {
     let mut test = placed(2);
     assert_eq!(test.runs(), [r#"fulfil: until "checkout""#]);
 
-    test.stub("charge", |_| Ok(true)).stub("ship", |_| Ok(true)).stub("invoice", |_| Ok(true));
+    test.stub("charge", |_| Ok(true));
+    test.stub("ship", |_| Ok(true));
+    test.stub("invoice", |_| Ok(true));
     test.call(|order, _| order.pay()).unwrap();
     assert_eq!(end(&mut test), (Stage::Shipped, 3));
 }
@@ -33,11 +38,24 @@ fn a_paid_order_ships() {
 #[test]
 fn an_unknown_charge_is_refunded() {
     let mut test = placed(2);
-    test.stub::<bool>("charge", |_| Err("no answer".into())).stub("refund", |_| Ok(true));
+    test.stub::<bool>("charge", |_| Err("no answer".into()));
+    test.stub("refund", |_| Ok(true));
     test.call(|order, _| order.pay()).unwrap();
 
     assert_eq!(end(&mut test), (Stage::Refunded, 5));
     assert_eq!(test.steps(), ["charge", "charge", "charge", "charge", "refund"]);
+}
+
+#[test]
+fn a_refused_shipment_is_refunded() {
+    let mut test = placed(2);
+    test.stub("charge", |_| Ok(true));
+    test.stub("ship", |_| Ok(false));
+    test.stub("refund", |_| Ok(true));
+    test.call(|order, _| order.pay()).unwrap();
+
+    assert_eq!(end(&mut test), (Stage::Refunded, 5));
+    assert_eq!(test.steps(), ["charge", "ship", "refund"]);
 }
 
 #[test]
