@@ -1,17 +1,25 @@
 #!/usr/bin/env python3
-"""Follows README.md and docs/tutorial.md word for word, each in an empty directory.
+"""Follows the README and the two tutorials word for word, each in an empty directory.
 
-    tests/manual/first_hour.py PROGRAM
+    tests/manual/first_hour.py PROGRAM [PAGE...]
 
-PROGRAM is `ringwork` for the commands of the pages. The projects that they create share one build, in CARGO_TARGET_DIR
-if that is set. The ports of the pages must be free: 8098 and 8110 to 8131.
+PROGRAM is `ringwork` for the commands of the pages. A PAGE is README.md, docs/tutorial.md or docs/tutorial-app.md; the
+default is all three. The projects that they create share one build, in CARGO_TARGET_DIR if that is set. The ports of
+the pages must be free: 8098 and 8110 to 8131. The second tutorial needs `chromium`.
 
 A `console` block has commands after `$ `, each followed by what it prints, and `^C` for a Ctrl-C. `…` stands for any
-text, and a command that shows no output may print anything. A `rust` block is code that the paragraph before it tells
-the reader to add, or else code that the project has already.
+text, and a command that shows no output may print anything. For a `rust` or `html` block, the paragraph before it says:
 
-Only the commands that build or test the checkout are left out: `cargo test --workspace` and `cargo install`. In place
-of `cargo run -- start`, which builds the checkout too, PROGRAM is started.
+    Add … at the end of `FILE`
+    Add … at the end of the [first] `impl` block in `FILE`
+    Replace … in `FILE`       each function or struct of the block replaces the one with its name
+    Create the file `FILE`
+
+Any other block is code that the project has already, or the example to which that paragraph links. In the prose,
+`Open <URL>`, `Click "LABEL"` and `page shows "TEXT"` are followed in a browser, which never reloads its page.
+
+Only the commands that build or test the checkout are left out: plain `cargo test` and `cargo install`. In place of
+`cargo run -- start`, which builds the checkout too, PROGRAM is started.
 """
 
 import os
@@ -27,8 +35,10 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
 
+from browser import BrowserError, Tab
+
 CHECKOUT = Path(__file__).resolve().parents[2]
-PAGES = ["README.md", "docs/tutorial.md"]
+PAGES = ["README.md", "docs/tutorial.md", "docs/tutorial-app.md"]
 PORTS = [8098, 8110, 8111, 8120, 8121, 8130, 8131]
 BUILD_SECONDS = 3600
 ANSWER_SECONDS = 90
@@ -44,10 +54,10 @@ class Treatment(Enum):
 
 # The first pattern that matches a whole command decides. A command that matches none fails the test.
 TREATMENTS = [
-    (r"cargo test --workspace|cargo install --locked --path \.", Treatment.SKIP),
-    (r"cargo run -- start|\./three-nodes\.sh", Treatment.SERVE),
+    (r"cargo test|cargo install --locked --path \.", Treatment.SKIP),
+    (r"cargo run -- start|ringwork dev|\./three-nodes\.sh", Treatment.SERVE),
     (r"cargo test \w+", Treatment.BUILD),
-    (r"curl \S+|ringwork chat search .*|target/debug/accounts entities show .*", Treatment.READ),
+    (r"curl \S+|ringwork chat search .*|target/debug/accounts entities (show|runs) .*|grep .*", Treatment.READ),
     (r"curl .*|ringwork (new|chat|kv|search) .*|cd \w+|\w+=.*", Treatment.ONCE),
     (r"kill -9 \$\(ringwork status --node http://127\.0\.0\.1:.*\)", Treatment.ONCE),
 ]
@@ -96,28 +106,46 @@ class Interrupt:
     pass
 
 
+@dataclass
+class InBrowser:
+    verb: str
+    argument: str
+
+
+Step = Command | Code | Interrupt | InBrowser
+
+
 def normalized(output: str) -> str:
     for pattern, replacement in VARYING:
         output = re.sub(pattern, replacement, output)
     return "\n".join(line.rstrip() for line in output.strip().splitlines())
 
 
-def steps_of(page: str) -> list[Command | Code | Interrupt]:
-    steps: list[Command | Code | Interrupt] = []
+def steps_of(page: str) -> list[Step]:
+    steps: list[Step] = []
     parts = re.split(r"^ *```(.*)\n", (CHECKOUT / page).read_text(), flags=re.MULTILINE)
 
     for prose, language, block in zip(parts[0::4], parts[1::4], parts[2::4], strict=False):
-        if language == "rust":
+        steps += steps_of_prose(prose)
+        if language in ("rust", "html"):
             paragraph = prose.strip().split("\n\n")[-1]
             steps.append(Code(block, " ".join(paragraph.split())))
         elif language == "console":
             steps += steps_of_console(block)
         else:
             raise Failure(f"{page}: a block of the kind `{language}` cannot be followed")
+    steps += steps_of_prose(parts[-1])
 
     if not any(isinstance(step, Command) for step in steps):
         raise Failure(f"{page} has no commands")
+    if "html" in parts[1::4] and not any(isinstance(step, InBrowser) and step.verb == "page shows" for step in steps):
+        raise Failure(f"{page} does not say what its web page shows")
     return steps
+
+
+def steps_of_prose(prose: str) -> list[InBrowser]:
+    phrases = re.findall(r'(Open|Click|page shows) [<"](.+?)[>"]', " ".join(prose.split()))
+    return [InBrowser(verb, argument) for verb, argument in phrases]
 
 
 def steps_of_console(block: str) -> list[Command | Interrupt]:
@@ -136,6 +164,38 @@ def steps_of_console(block: str) -> list[Command | Interrupt]:
     return steps
 
 
+def items_of(source: str) -> dict[str, str]:
+    """The functions and structs of formatted Rust code by their names, each with its attributes."""
+    item = r"^(?: *#\[.*\n)*(?P<indent> *)(?:async fn|fn|struct) (?P<name>\w+).*\n(?:.*\n)*?(?P=indent)}\n"
+    return {found["name"]: found[0] for found in re.finditer(item, source, re.MULTILINE)}
+
+
+def replace_items(file: Path, code: str) -> None:
+    text = file.read_text()
+    old_items = items_of(text)
+    new_items = items_of(code)
+    if "\n".join(new_items.values()) != code:
+        raise Failure(f"only whole functions and structs can be replaced:\n{code}")
+
+    for name, item in new_items.items():
+        if name not in old_items:
+            raise Failure(f"{file.name} has no `{name}` to replace")
+        text = text.replace(old_items[name], item)
+    file.write_text(text)
+
+
+def add_code(file: Path, code: str, *, in_first_impl: bool) -> None:
+    text = file.read_text()
+    end = text.index("\n}\n", text.index("\nimpl ")) + 1 if in_first_impl else len(text)
+    file.write_text(f"{text[:end]}\n{code}{text[end:]}")
+
+
+def require_lines(file: Path, code: str) -> None:
+    known = {"// …", *(line.strip() for line in file.read_text().splitlines())}
+    if unknown := [line for line in code.splitlines() if line.strip() not in known]:
+        raise Failure("\n".join([f"{file.name} does not have these lines:", *unknown]))
+
+
 def wait_until(condition, seconds: float) -> bool:
     deadline = time.monotonic() + seconds
     while not condition():
@@ -151,13 +211,14 @@ def signal_group(process: subprocess.Popen, number: int) -> None:
 
 
 class Reader:
-    """Somebody with one terminal for commands, and another one for each command that serves."""
+    """Somebody with one terminal for commands, another one for each command that serves, and a browser."""
 
     def __init__(self, scratch: Path, environment: dict[str, str], cleanup: ExitStack):
         self.scratch = scratch
         self.environment = environment
         self.cleanup = cleanup
         self.servers: list[subprocess.Popen] = []
+        self.tab: Tab | None = None
 
         empty = scratch / "empty"
         empty.mkdir()
@@ -235,18 +296,35 @@ class Reader:
 
     def follow(self, code: Code) -> None:
         project = self.directory()
-        addition = re.search(r"Add [^.]* at the end of (the `impl` block in )?`(src/\w+\.rs)`", code.paragraph_before)
-        if not addition:
-            known = {line for file in project.glob("src/*.rs") for line in file.read_text().splitlines()}
-            if unknown := [line for line in code.text.splitlines() if line not in known]:
-                raise Failure("\n".join(["the project does not have these lines:", *unknown]))
-            return
+        paragraph = code.paragraph_before
 
-        print(f"(adds code to {addition[2]})", flush=True)
-        file = project / addition[2]
-        text = file.read_text()
-        end = text.index("\n}\n", text.index("\nimpl ")) + 1 if addition[1] else len(text)
-        file.write_text(f"{text[:end]}\n{code.text}{text[end:]}")
+        if found := re.search(r"Add [^.]* at the end of (the (?:first )?`impl` block in )?`(src/\w+\.rs)`", paragraph):
+            add_code(project / found[2], code.text, in_first_impl=bool(found[1]))
+        elif found := re.search(r"Replace [^.]* in `(src/\w+\.rs)`", paragraph):
+            replace_items(project / found[1], code.text)
+        elif found := re.search(r"Create the file `(\w+/\w+\.\w+)`", paragraph):
+            file = project / found[1]
+            file.parent.mkdir(exist_ok=True)
+            file.write_text(code.text)
+        elif found := re.search(r"examples/\w+\.rs", paragraph):
+            require_lines(CHECKOUT / found[0], code.text)
+        else:
+            require_lines(project / "src/main.rs", code.text)
+
+        if found:
+            print(f"({found[0]})", flush=True)
+
+    def browse(self, step: InBrowser) -> None:
+        print(f"({step.verb}: {step.argument})", flush=True)
+        if step.verb == "Open":
+            profile = Path(tempfile.mkdtemp(dir=self.scratch))
+            self.tab = Tab(step.argument, profile, self.spawn, ANSWER_SECONDS)
+        elif self.tab is None:
+            raise Failure("the browser has no page open")
+        elif step.verb == "Click":
+            self.tab.click(step.argument)
+        elif not wait_until(lambda: step.argument in self.tab.text(), ANSWER_SECONDS):
+            raise Failure(f'the browser does not show "{step.argument}", but:\n{self.tab.text()}')
 
 
 def refuse_taken_ports() -> None:
@@ -270,8 +348,8 @@ def environment_with(program: Path, scratch: Path) -> dict[str, str]:
     return environment
 
 
-def main(program: Path) -> None:
-    pages = {page: steps_of(page) for page in PAGES}
+def main(program: Path, chosen: list[str]) -> None:
+    pages = {page: steps_of(page) for page in chosen}
 
     with tempfile.TemporaryDirectory() as scratch:
         environment = environment_with(program, Path(scratch))
@@ -285,6 +363,8 @@ def main(program: Path) -> None:
                         reader.run(step)
                     elif isinstance(step, Code):
                         reader.follow(step)
+                    elif isinstance(step, InBrowser):
+                        reader.browse(step)
                     else:
                         reader.interrupt()
                 while reader.servers:
@@ -293,11 +373,11 @@ def main(program: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
+    if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(PAGES):
         sys.exit(__doc__)
     # So that the nodes are ended in this case, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     try:
-        main(Path(sys.argv[1]).resolve(strict=True))
-    except Failure as failure:
+        main(Path(sys.argv[1]).resolve(strict=True), sys.argv[2:] or PAGES)
+    except (Failure, BrowserError) as failure:
         sys.exit(f"FAILED {failure}")
