@@ -1,4 +1,4 @@
-//! Runs the commands of docs/replication.md for a standby, a failover and the way back, between secured clusters.
+//! Runs the commands of docs/replication.md for a standby, a failover and a failback, between secured clusters.
 
 use super::launch;
 use ringwork_test_support::node::{Launch, RunningNode, program_path};
@@ -103,16 +103,16 @@ fn the_page_leads_there_and_back() {
         "ringwork search index create books; ringwork user add shop --role admin --token > shop.token",
     );
     solr("east", "update", r#"[{"id": "1"}]"#);
-    sites.paste("A standby");
+    sites.paste("Set up a standby cluster");
 
     east.kill();
-    assert!(sites.paste("Failover").contains("may lack the writes of the last"));
+    assert!(sites.paste("Failover of merging modules").contains("may lack the writes of the last"));
     solr("west", "schema", r#"{"add-field": {"name": "isbn", "type": "string"}}"#);
     solr("west", "update", r#"[{"id": "2", "isbn": "x"}]"#);
     run("west", "ringwork user add ann --role reader --token > ann.token");
 
     let _east = sites.start(0);
-    sites.paste("The way back");
+    sites.paste("Failback of merging modules");
     assert!(solr("east", "update?commit=true", "[]").contains("status"));
     assert!(solr("east", "select", r#"{"query": "isbn:x"}"#).contains(r#""numFound":1"#));
     assert_eq!(run("east", "ringwork export").lines().count(), 2);
@@ -129,7 +129,7 @@ fn a_link_names_a_withdrawn_token_and_a_new_authority() {
     let sites = Sites::new();
     let [_east, west] = [0, 1].map(|site| sites.start(site));
     let says = |words: &str| sites.run("east", "ringwork replication status").unwrap().contains(words);
-    sites.paste("A standby");
+    sites.paste("Set up a standby cluster");
 
     sites.run("west", "ringwork user token from-east --remove").unwrap();
     wait_until("the target bars the address", || west.log().contains("too many failed logins"));
@@ -146,6 +146,6 @@ fn a_link_names_a_withdrawn_token_and_a_new_authority() {
     west.stop();
     let _west = sites.start(1);
     wait_until("the link fails", || says("add the link again with the new file"));
-    sites.paste("A new authority");
+    sites.paste("Rotate the target's certificate authority");
     sites.run("east", "ringwork replication wait west").unwrap();
 }
