@@ -204,7 +204,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} lacks writes of the cluster {{ $labels.source }}, or its first copy has not ended."
+          summary: "{{ $labels.instance }} lacks writes of the cluster {{ $labels.source }}, or its first copy has not finished."
           description: "Run 'ringwork replication status' there, and at the source."
       - alert: RingworkCallInQuarantine
         expr: max without (instance) (ringwork_quarantined_calls) > 0
@@ -212,7 +212,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.method }} of {{ $labels.module }} {{ $labels.key }} has ended a node, and is refused."
+          summary: "{{ $labels.method }} of {{ $labels.module }} {{ $labels.key }} has crashed a node, and is refused."
           description: "Correct the program, and run 'ringwork quarantine release'. See docs/quarantine.md."
       - alert: RingworkJobsWait
         expr: ringwork_outbox_oldest_due_seconds > 60
