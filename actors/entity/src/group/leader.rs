@@ -2,6 +2,7 @@
 //! dropped with the leadership, and callers then repeat their calls at the next leader.
 
 mod archive;
+mod author_code;
 mod backup;
 mod batches;
 mod calls;
@@ -13,6 +14,7 @@ mod flows;
 mod guests;
 mod indexes;
 mod jobs;
+mod mode;
 mod pending;
 mod presence;
 mod queues;
@@ -31,7 +33,6 @@ use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, ReplicaInput};
-use crate::store::archive::{Reader, Standby};
 use crate::store::disk::{GroupId, Table};
 use crate::store::rows::{self, Address};
 use bytes::Bytes;
@@ -39,6 +40,7 @@ use calls::Invocation;
 #[cfg(feature = "simulation")]
 pub(crate) use flows::INTERRUPTS;
 pub(crate) use jobs::deliver;
+use mode::{Capacity, Mode, ModeRows, Obstacle, Work};
 pub(crate) use pending::EntryRows;
 use pending::{Deferred, Pending};
 use ringwork_cluster::context::entity_hooks;
@@ -49,7 +51,7 @@ use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::time::Moment;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,14 +122,7 @@ pub(crate) struct Leader {
     observations: u64,
     sessions: presence::Sessions,
     survey: survey::Survey,
-    /// The snapshots for which messages are held back, and until when.
-    holds: BTreeMap<u64, Moment>,
-    restore: Option<backup::Restore>,
-    standby: Option<Standby>,
-    reader: Option<Reader>,
-    peeked_at: Option<Moment>,
-    /// When an operator has closed the group.
-    closed_ms: Option<u64>,
+    mode: Mode,
     /// See [`Replica::needed_full_followers`].
     full_followers: Vec<NodeId>,
 }
@@ -148,11 +143,12 @@ impl Leader {
         let mut pending = Pending::new(rows);
         let mut leader = Self {
             receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
-            restore: pending.stored.read(&[rows::RESTORE])?,
-            standby: pending.stored.read(rows::STANDBY)?,
-            reader: pending.stored.read(rows::ARCHIVE)?,
-            closed_ms: pending.stored.read(rows::CLOSED)?,
-            peeked_at: None,
+            mode: Mode::new(ModeRows {
+                restore: pending.stored.read(&[rows::RESTORE])?,
+                standby: pending.stored.read(rows::STANDBY)?,
+                reader: pending.stored.read(rows::ARCHIVE)?,
+                closed_ms: pending.stored.read(rows::CLOSED)?,
+            }),
             may_have_runs: !pending.stored.keys(&KeyRange::prefix(&[rows::RUNS]), 1)?.is_empty(),
             pending,
             locks: Default::default(),
@@ -169,7 +165,6 @@ impl Leader {
             sessions: presence::Sessions::new(local.node.clock.moment()),
             survey: Default::default(),
             followers: Default::default(),
-            holds: BTreeMap::new(),
             full_followers: Vec::new(),
             local,
             shared,
@@ -205,7 +200,7 @@ impl Leader {
 
     /// Whether it has work that needs rounds even without calls.
     pub(crate) fn has_steps(&self) -> bool {
-        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.is_closed()
+        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.mode.is_closed()
     }
 
     /// Does a part of that work.
@@ -219,7 +214,7 @@ impl Leader {
         if before.is_ok() != self.upgrade.is_ok() {
             self.open_indexes(&|_| false).inspect_err(|_| self.upgrade = before)?;
         }
-        if !self.is_closed() {
+        if !self.mode.is_closed() {
             self.sweep_garbage()
                 .and(self.build_indexes(now))
                 .and(self.tell_presence(now))
@@ -232,7 +227,7 @@ impl Leader {
 
     /// Whether a change of the leader would interrupt a method, an effect or a backup.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.locks.is_empty() || !self.holds.is_empty() || self.jobs.are_running()
+        !self.locks.is_empty() || self.mode.hold_count() > 0 || self.jobs.are_running()
     }
 
     pub(crate) fn is_drained(&self) -> bool {
@@ -240,7 +235,7 @@ impl Leader {
     }
 
     pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
-        if self.pending.is_full() {
+        if !self.may(Work::Request) {
             let is_call = matches!(task, Task::Call(_)) || matches!(task, Task::Visit(..)) && task.writes();
             return reply.send(Err(if is_call { EntityError::overloaded().into() } else { Fault::Busy }));
         }
@@ -255,7 +250,7 @@ impl Leader {
                     batch: None,
                 });
             }
-            Task::Changes { .. } if self.closed_ms.is_some() => Err(self.refusal_while_closed()),
+            Task::Changes { .. } if self.mode.is_closed_by_operator() => Err(self.mode.closure().into()),
             Task::Changes { after, only } => return self.feed.ask(after, only, self.now(), reply),
             Task::Presence(report) => {
                 self.step_at = Moment::default();
@@ -276,7 +271,7 @@ impl Leader {
             Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
             Task::Hold(id) => self.hold(id),
             Task::Restore(backup, step) => {
-                let is_finished = self.progress_of(&backup) == Some(true);
+                let is_finished = self.mode.progress_of(&backup) == Some(true);
                 let done = self.restore(backup, step).map_err(Fault::Error);
                 return self.pending.reply(reply, done.and_then(|()| encoded(&is_finished)));
             }
@@ -293,16 +288,13 @@ impl Leader {
         self.pending.reply(reply, answer);
     }
 
-    /// Why the group takes only reads and deletes, if it does.
-    fn lack_of_space(&self) -> Option<String> {
-        let of_followers = || {
-            let names = self.local.caller.names(&self.full_followers);
-            format!(
-                "the disk of {names} is nearly full, and no majority has room; the group takes only reads and deletes"
-            )
-        };
-        let own = entity_hooks::without_space(&self.local.node).map(|refusal| refusal.to_string());
-        own.or_else(|| (!self.full_followers.is_empty()).then(of_followers))
+    /// Says whether some work may run now, or what prevents it.
+    fn check(&self, work: Work) -> Result<(), Obstacle> {
+        self.mode.check(work, self)
+    }
+
+    fn may(&self, work: Work) -> bool {
+        self.check(work).is_ok()
     }
 
     pub(crate) fn complete(&mut self, completion: Completion) {
@@ -319,18 +311,18 @@ impl Leader {
     pub(crate) fn advance(&mut self, replica: &mut Replica, input: ReplicaInput) -> Result<(), WireError> {
         let now = input.now;
         self.full_followers = replica.needed_full_followers(input);
-        self.holds.retain(|_, until| now < *until);
+        self.mode.release_expired_holds(now);
         self.followers.release_expired(now);
         self.feed.release_expired(now, &mut self.pending);
         self.run_next_messages();
 
         if !replica.is_passing_on()
-            && !self.pending.is_full()
+            && self.may(Work::Request)
             && let Err(error) = self.step(now)
         {
             tracing::error!(group = self.group, %error, "cannot read the collections or indexes of entities");
         }
-        if !replica.is_passing_on() && !self.is_closed() && !self.pending.is_full() {
+        if !replica.is_passing_on() && self.may(Work::Job) {
             for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
             }
@@ -371,15 +363,15 @@ impl Leader {
     }
 
     fn read(&mut self, read: Read, reply: ReplyTo, replica: &Replica) {
-        if self.is_restoring() && self.standby.is_some() && matches!(read, Read::Snapshot(_)) {
-            self.holds.clear();
+        if self.mode.is_standby() && matches!(read, Read::Snapshot(_)) {
+            self.mode.release_all_holds();
             return reply.send(Err(EntityError::Wrong(
                 "a standby has no snapshots; read its archive instead".to_owned(),
             )
             .into()));
         }
-        if self.is_restoring() && matches!(read, Read::Events { .. } | Read::Snapshot(_)) {
-            return reply.send(Err(self.refusal_while_closed().into()));
+        if self.mode.is_restoring() && matches!(read, Read::Events { .. } | Read::Snapshot(_)) {
+            return reply.send(Err(EntityError::from(self.mode.closure()).into()));
         }
 
         match read {
@@ -404,5 +396,22 @@ impl Leader {
         let rows = self.pending.stored.snapshot();
         let answer = move || read(&rows).map_err(|fault| if rows.is_damaged() { Fault::Busy } else { fault });
         let _ = self.local.node.spawner.on_pool(move || reply.send(answer()));
+    }
+}
+
+impl Capacity for Leader {
+    fn is_queue_full(&self) -> bool {
+        self.pending.is_full()
+    }
+
+    fn lack_of_space(&self) -> Option<String> {
+        let of_followers = || {
+            let names = self.local.caller.names(&self.full_followers);
+            format!(
+                "the disk of {names} is nearly full, and no majority has room; the group takes only reads and deletes"
+            )
+        };
+        let own = entity_hooks::without_space(&self.local.node).map(|refusal| refusal.to_string());
+        own.or_else(|| (!self.full_followers.is_empty()).then(of_followers))
     }
 }

@@ -305,7 +305,7 @@ impl Health for Consensus {
         let total = |figure| self.local.total(figure);
         for (name, help, value) in [
             ("replicas", "Groups of which this node has a replica.", total(|it| it.replicas)),
-            ("groups_led", "Groups that this node leads.", total(|it| it.led)),
+            ("groups_led", "Raft groups that this node leads.", total(|it| it.led)),
             (
                 "groups_moving",
                 "Groups here whose voters are not the intended ones.",
@@ -318,17 +318,17 @@ impl Health for Consensus {
             ),
             (
                 "groups_without_majority",
-                "Those of them with too few voters in reach.",
+                "Leaderless groups that cannot reach a majority.",
                 total(|it| it.without_majority),
             ),
             (
                 "groups_at_risk",
-                "Led groups that lack a voter, and cannot lose another.",
+                "Groups led here that lack a voter, and cannot lose another.",
                 total(|it| it.at_risk),
             ),
             (
                 "runs_stuck",
-                "Runs in led groups that wait for an operator or another program.",
+                "Workflow runs led here that wait for an operator or a deploy.",
                 total(|it| it.stuck_runs),
             ),
             ("groups_damaged", "Groups whose rows here are damaged.", total(|it| it.damaged)),
@@ -345,12 +345,12 @@ impl Health for Consensus {
         for (name, help, seconds) in [
             (
                 "archive",
-                "How far the continuous backup of the led groups is behind; 0 without one.",
+                "Lag of the archive for the groups that this node leads; 0 without one.",
                 archive_seconds,
             ),
             (
                 "standby",
-                "How far the entities are behind their source; 0 except at one node of a standby.",
+                "Replication lag of a standby's entities. One node reports it, the others 0.",
                 standby_seconds,
             ),
         ] {
@@ -362,13 +362,13 @@ impl Health for Consensus {
             ("calls", "Methods that this node has run.", &counters.calls),
             (
                 "failures",
-                "Those that panicked, took too long, or could not read their state.",
+                "Calls that panicked, took too long, or could not read their state.",
                 &counters.failures,
             ),
-            ("runs_ended", "Runs of workflows that have come to their end here.", &counters.runs_ended),
+            ("runs_ended", "Workflow runs that have finished on this node.", &counters.runs_ended),
             (
                 "run_failures",
-                "How often a run has paused after a failed attempt or a mistake.",
+                "Backoffs of workflow runs, after a failed attempt or a bug.",
                 &counters.run_failures,
             ),
             ("leaderships", "Elections that this node has won.", &counters.leaderships),

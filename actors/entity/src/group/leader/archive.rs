@@ -8,19 +8,14 @@ use crate::store::archive::Reader;
 use crate::store::rows::{ARCHIVE, CLOSED, CUT};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, stored};
-use std::time::Duration;
 
 /// An idle group gets a cut after this time, so that its next leader knows the lag.
 const IDLE_CUT_MS: u64 = 30_000;
-/// A standby takes over within this time. Calls wait until then, so that it takes their next attempt.
-const CALLS_WAIT_MS: u64 = 3000;
-/// An archive that has asked within this time still runs, and is not stopped.
-const FOLLOWS_FOR: Duration = Duration::from_secs(3);
 
 impl Leader {
     pub(super) fn open_cuts(&mut self) -> Result<(), EntityError> {
         self.pending.cuts = None;
-        if self.reader.is_some() {
+        if self.mode.rows.reader.is_some() {
             let present = self
                 .pending
                 .get(CUT)?
@@ -34,41 +29,11 @@ impl Leader {
 
     /// The entries up to this one can be removed.
     pub(crate) fn archived_index(&self) -> u64 {
-        self.reader.as_ref().map_or(u64::MAX, |reader| reader.place.index)
+        self.mode.rows.reader.as_ref().map_or(u64::MAX, |reader| reader.place.index)
     }
 
     pub(crate) fn lags(&self) -> Lags {
-        let since = |ms| self.now_ms().saturating_sub(ms) / 1000;
-        Lags {
-            archive_seconds: self.reader.as_ref().map(|reader| since(reader.until_ms)),
-            standby_seconds: self
-                .standby
-                .as_ref()
-                .filter(|_| self.is_restoring())
-                .and_then(|it| it.until_ms)
-                .map(since),
-            closed: self.closed_ms.is_some(),
-        }
-    }
-
-    /// Whether it takes no calls, and runs no jobs.
-    pub(super) fn is_closed(&self) -> bool {
-        self.is_restoring() || self.closed_ms.is_some()
-    }
-
-    pub(super) fn has_just_closed(&self) -> bool {
-        self.closed_ms.is_some_and(|ms| ms.abs_diff(self.now_ms()) < CALLS_WAIT_MS)
-    }
-
-    pub(super) fn refusal_while_closed(&self) -> EntityError {
-        let why = match (self.is_restoring(), &self.standby) {
-            (true, None) => "entities are being restored; if that was interrupted, run the restore again",
-            (true, Some(_)) => {
-                "this cluster is a standby for entities; 'restore DIR --finish' makes it serve"
-            }
-            (false, _) => "the entities of this cluster are closed; they may have moved to another one",
-        };
-        EntityError::Refused(why.to_owned())
+        self.mode.lags(self.now_ms())
     }
 
     pub(super) fn put_own_row(
@@ -100,26 +65,27 @@ impl Leader {
             ArchiveTask::Cut(_) => {
                 return Err(EntityError::Refused("the archive has a gap".to_owned()).into());
             }
-            ArchiveTask::Stop if self.peeked_at.is_some_and(|at| self.now() < at + FOLLOWS_FOR) => {
+            ArchiveTask::Stop if self.mode.is_archive_running(self.now()) => {
                 return Err(EntityError::Refused(
                     "an archive still follows this cluster; end its command first".to_owned(),
                 )
                 .into());
             }
             ArchiveTask::Stop => {
-                (self.reader, self.pending.cuts) = (None, None);
+                self.mode.rows.reader = None;
+                self.pending.cuts = None;
                 self.put_own_row(ARCHIVE, None::<Reader>)?;
             }
 
-            ArchiveTask::Close(true) if self.is_restoring() => {
+            ArchiveTask::Close(true) if self.mode.is_restoring() => {
                 return Err(EntityError::Wrong(
                     "this cluster is a standby, or is being restored; close its source".to_owned(),
                 )
                 .into());
             }
             ArchiveTask::Close(closes) => {
-                self.closed_ms = closes.then(|| self.closed_ms.unwrap_or(self.now_ms()));
-                self.put_own_row(CLOSED, self.closed_ms)?;
+                self.mode.rows.closed_ms = closes.then(|| self.mode.rows.closed_ms.unwrap_or(self.now_ms()));
+                self.put_own_row(CLOSED, self.mode.rows.closed_ms)?;
                 self.receipts.begin_grace(self.now());
             }
             ArchiveTask::Lags => return encoded(&self.lags()),
@@ -132,23 +98,23 @@ impl Leader {
     }
 
     fn begin_archive(&mut self, archive: String) -> Result<(), EntityError> {
-        if self.is_restoring() {
-            return Err(self.refusal_while_closed());
+        if self.mode.is_restoring() {
+            return Err(self.mode.closure().into());
         }
-        if self.reader.as_ref().is_some_and(|reader| reader.archive != archive) {
+        if self.mode.rows.reader.as_ref().is_some_and(|reader| reader.archive != archive) {
             return Err(EntityError::Wrong(
                 "another archive follows this cluster; end it, and run 'backup DIR --stop'".to_owned(),
             ));
         }
 
-        let until_ms = self.reader.as_ref().map_or(self.now_ms(), |reader| reader.until_ms);
-        self.reader = Some(Reader { archive, place: Default::default(), cut: 0, until_ms });
+        let until_ms = self.mode.rows.reader.as_ref().map_or(self.now_ms(), |reader| reader.until_ms);
+        self.mode.rows.reader = Some(Reader { archive, place: Default::default(), cut: 0, until_ms });
         self.open_cuts()?;
-        self.put_own_row(ARCHIVE, self.reader.clone())
+        self.put_own_row(ARCHIVE, self.mode.rows.reader.clone())
     }
 
     fn follows(&self, reader: &Reader) -> bool {
-        let is_known = self.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
+        let is_known = self.mode.rows.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
         is_known && reader.place.leads_to(self.term)
     }
 
@@ -162,7 +128,7 @@ impl Leader {
         let is_stale = stored.until_ms.abs_diff(reader.until_ms) > IDLE_CUT_MS;
         let has_changed =
             is_stale || self.pending.cuts.as_ref().is_none_or(|cuts| cuts.changed >= reader.cut);
-        (self.reader, self.peeked_at) = (Some(reader), Some(self.now()));
-        Ok(Peeked::Follows { has_changed, is_closed: self.closed_ms.is_some() })
+        self.mode.note_peek(reader, self.now());
+        Ok(Peeked::Follows { has_changed, is_closed: self.mode.is_closed_by_operator() })
     }
 }

@@ -5,6 +5,7 @@
 //! has its receipt at the receiver, and none has arrived without having been sent.
 
 use super::Leader;
+use super::mode::Restore;
 use crate::call::protocol::{Answer, RestoreStep, encoded};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
@@ -13,40 +14,25 @@ use crate::store::rows::{self, CALL_RECEIPT, HORIZON, MESSAGE_RECEIPT};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::context::entity_hooks;
-use ringwork_core::wire::{Wire, stored};
+use ringwork_core::wire::stored;
 use ringwork_platform::locks::locked;
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
 
-const HOLD_WITHIN: Duration = Duration::from_secs(5);
 const SNAPSHOTS_MAX: usize = 64;
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct Restore {
-    backup: String,
-    is_finished: bool,
-}
-
-impl Wire for Restore {}
-
 impl Leader {
-    pub(super) fn holds_messages(&self) -> bool {
-        !self.holds.is_empty() && !planted(Mutant::SendDuringBackup)
-    }
-
     pub(super) fn hold(&mut self, id: u64) -> Result<(), EntityError> {
-        if self.holds.len().max(locked(&self.local.snapshots).len()) >= SNAPSHOTS_MAX {
+        if self.mode.hold_count().max(locked(&self.local.snapshots).len()) >= SNAPSHOTS_MAX {
             return Err(EntityError::Refused("too many backups have begun in the last minutes".to_owned()));
         }
-        let until = self.now() + HOLD_WITHIN;
-        self.holds.entry(id).or_insert(until);
+        self.mode.hold(id, self.now());
         Ok(())
     }
 
     pub(super) fn take_snapshot(&mut self, id: u64) -> Answer {
-        let interrupted =
-            || EntityError::Refused(format!("group {} has changed its leader, or was too slow", self.group));
-        self.holds.remove(&id).ok_or_else(interrupted)?;
+        if !self.mode.release_hold(id) {
+            let why = format!("group {} has changed its leader, or was too slow", self.group);
+            return Err(EntityError::Refused(why).into());
+        }
 
         let mut snapshots = locked(&self.local.snapshots);
         let snapshot = snapshots.entry(id).or_default();
@@ -55,22 +41,13 @@ impl Leader {
         encoded(&())
     }
 
-    pub(super) fn is_restoring(&self) -> bool {
-        self.restore.as_ref().is_some_and(|restore| !restore.is_finished)
-    }
-
-    /// Whether the restore of a backup is finished; `None` if it has not begun.
-    pub(super) fn progress_of(&self, backup: &str) -> Option<bool> {
-        self.restore.as_ref().filter(|known| known.backup == backup).map(|known| known.is_finished)
-    }
-
     fn is_empty(&self) -> Result<bool, EntityError> {
         let rows = self.pending.candidates(&rows::backed_up(Bytes::new()), 2)?;
         Ok(self.locks.is_empty() && rows.iter().all(|row| **row == [HORIZON, CALL_RECEIPT]))
     }
 
     pub(super) fn restore(&mut self, backup: String, step: RestoreStep) -> Result<(), EntityError> {
-        let is_finished = self.progress_of(&backup);
+        let is_finished = self.mode.progress_of(&backup);
         let mut changes = Changes::new();
 
         match (step, is_finished) {
@@ -79,18 +56,18 @@ impl Leader {
             (RestoreStep::Check | RestoreStep::Begin, None) if !self.is_empty()? => {
                 return Err(EntityError::Conflict);
             }
-            (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.restore = None,
+            (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.mode.rows.restore = None,
             (RestoreStep::Check | RestoreStep::Cancel, _) => return Ok(()),
             (RestoreStep::Begin, None) => {
-                self.restore = Some(Restore { backup, is_finished: false });
-                changes.extend(self.standby.take().map(|_| (rows::STANDBY.into(), None)));
+                self.mode.rows.restore = Some(Restore { backup, is_finished: false });
+                changes.extend(self.mode.rows.standby.take().map(|_| (rows::STANDBY.into(), None)));
             }
             (_, None) => {
                 return Err(EntityError::Wrong("the restore of this backup has not begun".to_owned()));
             }
             (RestoreStep::Finish, Some(false)) => {
                 self.open_indexes(&|_| !planted(Mutant::KeepIndexesInRestore))?;
-                self.restore = Some(Restore { backup, is_finished: true });
+                self.mode.rows.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
                 self.sessions.look_again(self.now());
                 self.stuck_from = Some(Bytes::from_static(&[rows::STUCK]));
@@ -119,7 +96,7 @@ impl Leader {
             }
         }
 
-        let marker = self.restore.as_ref().map(stored).transpose()?;
+        let marker = self.mode.rows.restore.as_ref().map(stored).transpose()?;
         changes.insert(Bytes::from_static(&[rows::RESTORE]), marker.map(Bytes::from));
         self.pending.write(changes);
         Ok(())

@@ -2,6 +2,7 @@
 
 use super::Leader;
 use super::calls::Invocation;
+use super::mode::Work;
 use crate::call::protocol::{Answer, Call, Delivered, Fault, ReplyTo, TOO_OLD, encoded};
 use crate::call::state::would_lose_a_field;
 use crate::error::EntityError;
@@ -36,7 +37,7 @@ impl Leader {
         batch.delivered += usize::from(answer.is_ok());
         if answer.is_ok()
             && self.now() < *batch.until.get_or_insert(self.now() + BATCH_WITHIN)
-            && !self.pending.is_full()
+            && self.may(Work::Request)
             && let Some(call) = batch.later.next()
         {
             return self.next_messages.push_back(Invocation { call, batch: Some(batch), ..ended });

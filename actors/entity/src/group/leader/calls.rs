@@ -1,7 +1,9 @@
 //! Runs the calls of each key one at a time.
 
+use super::author_code::Permit;
 use super::batches::Batch;
 use super::jobs::Attempted;
+use super::mode::{Obstacle, Work};
 use super::pending::Deferred;
 use super::{Background, Completion, Leader};
 use crate::call::collection::scope::Access;
@@ -17,7 +19,6 @@ use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
-use ringwork_platform::marks::{Mark, Patience};
 use ringwork_platform::time::Moment;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,6 +52,7 @@ impl Invocation {
 struct Holder {
     invocation: Invocation,
     method: Method,
+    permit: Permit,
     origin: Option<Arc<Origin>>,
 }
 
@@ -74,11 +76,6 @@ impl Locks {
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
     }
-}
-
-fn method_call(address: &Address, method: Method, digest: u64) -> MethodCall<'_> {
-    let (entity, key) = address.parts();
-    MethodCall::new(entity, key.as_bytes(), method.name, digest)
 }
 
 impl Leader {
@@ -107,7 +104,8 @@ impl Leader {
         if planted(Mutant::GuardBeforeQueue)
             && !self.locks.is_empty()
             && let Ok(method) = self.method(&invocation.call)
-            && let Ok(None) = self.receive_guests(&invocation.call, method)
+            && let Ok(permit) = self.admit_call(&invocation.call, method)
+            && let Ok(None) = self.receive_guests(&invocation.call, method, permit)
         {
             invocation.call.visit = None;
         }
@@ -146,35 +144,39 @@ impl Leader {
         {
             return self.answer(invocation, Err(fault));
         }
-        let digest = MethodCall::digest(&call.arguments);
-        if let Err(barred) = self.local.node.admit(method_call(&call.address, method, digest)) {
-            let may_wait = barred.is_brief && !matches!(call.identity, Identity::Timer(_));
-            let fault = if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() };
-            return self.answer(invocation, Err(fault));
-        }
+        let permit = match self.admit_call(call, method) {
+            Ok(permit) => permit,
+            Err(fault) => return self.answer(invocation, Err(fault)),
+        };
 
         // No other call of the key comes between the guard and the method.
         let begun = self.now();
         if call.visit.is_some()
-            && let Some(answer) = self.receive_guests(call, method).transpose()
+            && let Some(answer) = self.receive_guests(call, method, permit).transpose()
         {
             self.pause_if_slow(&call.address, begun);
             self.count_failure(&call.address, answer.as_ref().err());
             return self.answer(invocation, answer);
         }
         if method.is_async {
-            return self.lock(invocation, method);
+            return self.lock(invocation, method, permit);
         }
 
-        let outcome = self.run_plain(call, method, digest);
+        let outcome = self.run_plain(call, method, permit);
         self.pause_if_slow(&call.address, begun);
         self.finish(invocation, outcome, None);
     }
 
-    pub(super) fn run_plain(&self, call: &Call, method: Method, digest: u64) -> Result<Outcome, Fault> {
+    fn admit_call(&self, call: &Call, method: Method) -> Result<Permit, Fault> {
+        self.admit(&call.address, method.name, MethodCall::digest(&call.arguments)).map_err(|barred| {
+            let may_wait = barred.is_brief && !matches!(call.identity, Identity::Timer(_));
+            if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() }
+        })
+    }
+
+    pub(super) fn run_plain(&self, call: &Call, method: Method, permit: Permit) -> Result<Outcome, Fault> {
         let running = self.run(call, method, None)?;
-        let _mark = Mark::set(method_call(&call.address, method, digest), Patience::TakenOver);
-        Ok(running.now_or_never().ok_or(Fault::NoAnswer)??)
+        Ok(permit.run(&call.address, || running.now_or_never()).ok_or(Fault::NoAnswer)??)
     }
 
     fn pause_if_slow(&mut self, address: &Address, begun: Moment) {
@@ -200,19 +202,18 @@ impl Leader {
     }
 
     fn answer_without_running(&self, call: &Call, deadline: Moment) -> Result<Option<Blob>, Fault> {
-        if self.is_closed() {
-            return Err(if self.has_just_closed() {
-                Fault::Busy
-            } else {
-                self.refusal_while_closed().into()
-            });
+        let work = match call.identity {
+            Identity::Message(_) | Identity::Awaited(..) => Work::Message,
+            _ => Work::Call,
+        };
+
+        match self.check(work) {
+            Ok(()) if self.now() <= deadline => self.receipt(call),
+            Err(closed @ Obstacle::Closed(_)) if !self.mode.has_just_closed(self.now_ms()) => {
+                Err(EntityError::from(closed).into())
+            }
+            _ => Err(Fault::Busy),
         }
-        if self.now() > deadline
-            || self.holds_messages() && matches!(call.identity, Identity::Message(_) | Identity::Awaited(..))
-        {
-            return Err(Fault::Busy);
-        }
-        self.receipt(call)
     }
 
     fn run(
@@ -248,17 +249,16 @@ impl Leader {
         let input = self.input(&call, None)?;
 
         // With a repaired state it is another call, which needs no release.
-        let marked =
-            method_call(address, method, MethodCall::digest(input.stored.as_deref().unwrap_or_default()));
-        self.local.node.admit(marked).map_err(|barred| EntityError::Refused(barred.why))?;
-        let _mark = Mark::set(marked, Patience::TakenOver);
-        method.run(input).now_or_never().ok_or(EntityError::Unknown)?
+        let digest = MethodCall::digest(input.stored.as_deref().unwrap_or_default());
+        let permit =
+            self.admit(address, method.name, digest).map_err(|barred| EntityError::Refused(barred.why))?;
+        permit.run(address, || method.run(input).now_or_never()).ok_or(EntityError::Unknown)?
     }
 
-    fn lock(&mut self, invocation: Invocation, method: Method) {
+    fn lock(&mut self, invocation: Invocation, method: Method, permit: Permit) {
         let address = invocation.call.address.clone();
         self.locks.bytes += invocation.bytes();
-        let holder = Some(Holder { invocation, method, origin: None });
+        let holder = Some(Holder { invocation, method, permit, origin: None });
         self.locks.by_key.insert(address.clone(), Lock { holder, ..Lock::default() });
 
         // The method can tell others what it sees, so that has to be committed and current.
@@ -282,8 +282,7 @@ impl Leader {
 
     pub(super) fn begin(&mut self, address: Address) {
         let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get(&address) else { return };
-        let (call, method) = (&holder.invocation.call, holder.method);
-        let digest = MethodCall::digest(&call.arguments);
+        let Holder { invocation: Invocation { ref call, .. }, method, permit, .. } = *holder;
         let begun =
             self.origin(call).and_then(|origin| Ok((self.run(call, method, origin.clone())?, origin)));
         let (running, origin) = match begun {
@@ -297,7 +296,7 @@ impl Leader {
         };
         holder.origin = origin;
         *task = Some(Background::spawn(async move {
-            let running = Mark::around(method_call(&address, method, digest), Patience::TakenOver, running);
+            let running = permit.run_async(&address, running);
             let outcome = tokio::time::timeout(METHOD_WITHIN, running).await.unwrap_or_else(|_| {
                 let name = method.name;
                 Err(EntityError::Failed(format!("the method {name} has taken more than {METHOD_WITHIN:?}")))
@@ -308,7 +307,7 @@ impl Leader {
 
     /// A dropped reply tells the method that its call was not recorded.
     pub(super) fn record_inner_call(&mut self, address: &Address, rows: Rows, reply: ReplyTo) {
-        if self.pending.is_full() {
+        if !self.may(Work::Request) {
             reply.send(Err(EntityError::overloaded().into()));
         } else if self.locks.by_key.contains_key(address) {
             self.pending.write(rows);
@@ -331,7 +330,7 @@ impl Leader {
             self.locks.bytes -= next.bytes();
             ended.queued_bytes -= next.bytes();
             let other_batches = self.next_messages.len();
-            if self.pending.is_full() {
+            if !self.may(Work::Request) {
                 self.answer(next, Err(EntityError::overloaded().into()));
             } else {
                 self.call(next);
@@ -346,7 +345,9 @@ impl Leader {
             if let Some(lock) =
                 self.locks.by_key.get_mut(address).filter(|it| !has_reads || it.holder.is_none())
             {
-                return (lock.queue, lock.queued_bytes) = (ended.queue, ended.queued_bytes);
+                lock.queue = ended.queue;
+                lock.queued_bytes = ended.queued_bytes;
+                return;
             }
         }
     }

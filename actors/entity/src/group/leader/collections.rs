@@ -1,6 +1,7 @@
 //! Stores what a call has changed in its collections, and removes the rows of those that its state no longer has.
 
 use super::Leader;
+use super::mode::Work;
 use crate::call::collection::Handle;
 use crate::call::collection::scope::Collected;
 use crate::call::protocol::{Call, Replacement, Staged};
@@ -101,13 +102,7 @@ impl Leader {
 
     pub(super) fn stage(&mut self, staged: Staged) -> Result<(), EntityError> {
         let Staged { address, collection, deadline_ms, is_first, elements } = staged;
-        if let Some(refusal) = self
-            .is_closed()
-            .then(|| self.refusal_while_closed())
-            .or(self.lack_of_space().map(EntityError::Refused))
-        {
-            return Err(refusal);
-        }
+        self.check(Work::Write)?;
 
         // Calls may have changed it since this request first came.
         let mark = address.garbage(collection);

@@ -4,6 +4,7 @@
 //! The job of such a run stays due, so the next leader continues it.
 
 use super::jobs::{counted, due_at};
+use super::mode::Work;
 use super::pending::Deferred;
 use super::runs::woken;
 use super::{Completion, Leader};
@@ -23,7 +24,6 @@ use ringwork_core::internal::shares::{Account, Accounts};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{ATTEMPTS_MAX, Job};
 use ringwork_core::wire::stored;
-use ringwork_platform::marks::{Mark, Patience};
 use ringwork_platform::time::Moment;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -168,7 +168,7 @@ impl Leader {
 
     /// During the snapshots of a backup, no reply may be recorded: the backup might lack its call.
     pub(super) fn has_turns(&self) -> bool {
-        !self.flows.ready.is_empty() && !self.holds_messages() && !self.is_closed() && !self.pending.is_full()
+        !self.flows.ready.is_empty() && self.may(Work::WorkflowTurn)
     }
 
     pub(super) fn give_turns(&mut self, is_passing_on: bool) {
@@ -177,7 +177,7 @@ impl Leader {
         }
 
         // The results of further attempts could not be kept.
-        let may_begin = !is_passing_on && self.lack_of_space().is_none();
+        let may_begin = !is_passing_on && self.may(Work::WorkflowStep);
         let until = self.now() + TURNS_WITHIN;
         while self.has_turns()
             && self.now() < until
@@ -296,29 +296,33 @@ impl Leader {
         }
 
         let Some((mut execution, workflow, digest)) = active.execution.take() else { return Ok(false) };
-        let marked = MethodCall::new(address.entity(), address.key().as_bytes(), workflow.name, digest);
-        if let Err(barred) = self.local.node.admit(marked) {
-            // A quarantine can also end by itself.
-            let due_ms = self.now_ms() + if barred.is_brief { HELD_BACK_MS } else { BARRED_MS };
-            return self.suspend(
-                active,
-                changed.unwrap_or(execution.journal.run.take()),
-                Waits { due_ms, is_stuck: !barred.is_brief, ..stuck(barred.why) },
-            );
-        }
-
-        // The end of the execution runs the author's destructors, so it has the mark, too.
-        let mark = Mark::set(marked, Patience::TakenOver);
-        let turn = execution.turn(changed, active.commits_ended);
-        let (journal, waits) = (execution.journal.clone(), execution.waits());
-        match turn {
-            Turn::Busy => active.execution = Some((execution, workflow, digest)),
-            _ => {
-                journal.run.borrow_mut().waits_for = execution.open_labels();
-                drop(execution);
+        let permit = match self.admit(address, workflow.name, digest) {
+            Ok(permit) => permit,
+            Err(barred) => {
+                // A quarantine can also end by itself.
+                let due_ms = self.now_ms() + if barred.is_brief { HELD_BACK_MS } else { BARRED_MS };
+                return self.suspend(
+                    active,
+                    changed.unwrap_or(execution.journal.run.take()),
+                    Waits { due_ms, is_stuck: !barred.is_brief, ..stuck(barred.why) },
+                );
             }
-        }
-        drop(mark);
+        };
+
+        // The end of the execution runs the author's destructors, so it needs the permit, too.
+        let journal = execution.journal.clone();
+        let (turn, waits) = permit.run(address, || {
+            let turn = execution.turn(changed, active.commits_ended);
+            let waits = execution.waits();
+            match turn {
+                Turn::Busy => active.execution = Some((execution, workflow, digest)),
+                _ => {
+                    journal.run.borrow_mut().waits_for = execution.open_labels();
+                    drop(execution);
+                }
+            }
+            (turn, waits)
+        });
 
         if let Turn::Ended = turn {
             return self.end_run(address, &journal).map(|()| false);

@@ -1,15 +1,14 @@
 //! Runs guards, and reads for subscriptions.
 
+use super::author_code::Permit;
 use super::{Leader, events};
 use crate::call::following::unwatchable;
 use crate::call::method::{Allow, Guarding, Method};
 use crate::call::protocol::{Call, Content, EVENTS, Fault, Guest, Observed, Purpose, Visit, encoded};
 use crate::error::{EntityError, panic_text};
-use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
 use ringwork_http::front::problem::quoted;
-use ringwork_platform::marks::{Mark, Patience};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// It is sent whole after each change, and a socket can have many.
@@ -17,7 +16,12 @@ const WATCHED_BYTES_MAX: usize = 256 * 1024;
 
 impl Leader {
     /// Returns the answer, unless this is a call that may run now.
-    pub(super) fn receive_guests(&mut self, call: &Call, method: Method) -> Result<Option<Blob>, Fault> {
+    pub(super) fn receive_guests(
+        &mut self,
+        call: &Call,
+        method: Method,
+        permit: Permit,
+    ) -> Result<Option<Blob>, Fault> {
         let Some(Visit { guests, purpose }) = call.visit.as_deref() else { return Ok(None) };
         let allowed = self.guard(call, method, guests)?;
         if call.guest().is_some() && allowed != [true] {
@@ -37,8 +41,8 @@ impl Leader {
             Purpose::Guards => Content::None,
             // The caller's version of the method may differ from this one.
             Purpose::SharedRead if method.takes_context => return Err(EntityError::Denied.into()),
-            Purpose::OwnRead => self.content(call, method, true)?,
-            Purpose::SharedRead => self.content(call, method, false)?,
+            Purpose::OwnRead => self.content(call, method, permit, true)?,
+            Purpose::SharedRead => self.content(call, method, permit, false)?,
         };
 
         let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
@@ -46,7 +50,13 @@ impl Leader {
         encoded(&Observed { at: (self.term, self.observations), allowed, content, has_presence }).map(Some)
     }
 
-    fn content(&self, call: &Call, method: Method, is_own_read: bool) -> Result<Content, Fault> {
+    fn content(
+        &self,
+        call: &Call,
+        method: Method,
+        permit: Permit,
+        is_own_read: bool,
+    ) -> Result<Content, Fault> {
         if method.name == EVENTS {
             let after = (!call.arguments.is_empty()).then(|| codec::decode(&call.arguments)).transpose()?;
             let (page, newest) = events::page(
@@ -61,14 +71,14 @@ impl Leader {
             return Err(unwatchable().into());
         }
 
-        let reply = self.run_plain(call, method, MethodCall::digest(&call.arguments))?.reply;
+        let reply = self.run_plain(call, method, permit)?.reply;
         EntityError::limit("bytes in a watched reply", reply.len(), WATCHED_BYTES_MAX)?;
         Ok(Content::Reply(reply))
     }
 
     /// Whether each guest is let in.
     fn guard(&self, call: &Call, method: Method, guests: &[Guest]) -> Result<Vec<bool>, Fault> {
-        let (entity, key) = call.address.parts();
+        let entity = call.address.entity();
         let (name, guard) = match *method.allow {
             _ if guests.is_empty() => return Ok(Vec::new()),
             Allow::Anybody => return Ok(vec![true; guests.len()]),
@@ -83,22 +93,21 @@ impl Leader {
             }
         };
 
-        // The quarantine bars the guard for all visitors of the key, or each of them could end a node.
-        let marked = MethodCall::new(entity, key.as_bytes(), name, 0);
-        self.local.node.admit(marked).map_err(|barred| {
+        // The quarantine bars the guard for all visitors of the key, or each of them could crash a node.
+        let permit = self.admit(&call.address, name, 0).map_err(|barred| {
             if barred.is_brief { Fault::Busy } else { EntityError::Refused(barred.why).into() }
         })?;
         let input = self.input(call, None)?;
         let access = input.access.clone();
 
-        let _mark = Mark::set(marked, Patience::TakenOver);
-        let asked =
+        let asked = permit.run(&call.address, || {
             catch_unwind(AssertUnwindSafe(|| guard(Guarding(input, guests)))).unwrap_or_else(|panic| {
                 Err(EntityError::Failed(format!(
                     "the guard {name} has panicked: {}",
                     quoted(panic_text(&*panic))
                 )))
-            });
+            })
+        });
         Ok(access.take_failure().map_or(asked, Err)?)
     }
 }

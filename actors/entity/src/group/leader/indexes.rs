@@ -5,6 +5,7 @@
 //! remove them, because the code may have changed.
 
 use super::Leader;
+use super::mode::{Obstacle, Work};
 use super::pending::Deferred;
 use crate::call::method::Kind;
 use crate::call::protocol::SKIPPED_TERMS;
@@ -127,8 +128,11 @@ impl Leader {
         let (before, mut record) = (before.clone(), before.clone());
 
         let kind = self.local.entities[entity];
-        record.obstacle =
-            self.lack_of_space().or_else(|| Some(self.build_step(&kind, &mut record).err()?.to_string()));
+        record.obstacle = match self.check(Work::IndexBuild) {
+            Ok(()) => self.build_step(&kind, &mut record).err().map(|error| error.to_string()),
+            Err(Obstacle::DiskFull(why)) => Some(why),
+            Err(other) => Some(EntityError::from(other).to_string()),
+        };
         if record.next.is_none() {
             record.complete = record.maintained.clone();
         }
@@ -159,7 +163,7 @@ impl Leader {
 
             for (number, (row, value)) in page.rows.into_iter().enumerate() {
                 record.next = Some(row.clone());
-                if number > 0 && (self.now() > until || self.pending.is_full()) {
+                if number > 0 && (self.now() > until || !self.may(Work::Job)) {
                     return Ok(());
                 }
                 let rest = &row[prefix.len()..];
@@ -221,7 +225,7 @@ impl Leader {
     fn may_serve(&self, shared: &SharedScan) -> bool {
         let entity = shared.scan.entity.as_str();
         let why = match (&shared.scan.index, self.indexes.0.get(entity), &self.upgrade) {
-            _ if self.is_closed() => self.refusal_while_closed().to_string(),
+            _ if let Err(obstacle) = self.check(Work::Call) => EntityError::from(obstacle).to_string(),
             (None, ..) => return true,
             (Some(index), Some((record, _)), _) if record.complete.contains(index) => return true,
             (Some(index), Some((record, _)), _) if record.maintained.contains(index) => {
@@ -244,7 +248,7 @@ impl Leader {
 
     /// The record in memory is ahead of the store. If it is complete now and then, the snapshot is, too.
     pub(crate) fn begin_scan(&mut self, shared: &Arc<SharedScan>) {
-        if !self.pending.is_full() && self.may_serve(shared) {
+        if self.may(Work::Request) && self.may_serve(shared) {
             self.pending.defer(Deferred::Scan(shared.clone()));
         }
     }

@@ -5,6 +5,7 @@
 //! lacks one remembers the row. So a backlog takes no memory, and holds no other job up.
 
 use super::calls::Invocation;
+use super::mode::Work;
 use super::queues::deliver_batch;
 use super::{Background, Completion, Leader};
 use crate::call::caller::Caller;
@@ -197,7 +198,7 @@ impl Leader {
         let due_ms = self.jobs.at_once.due_ms.min(self.jobs.later.due_ms);
         let due_ms = if self.jobs.may_resume { 0 } else { due_ms };
         let is_salvage = self.local.node.record().own.is_salvage;
-        if self.jobs.shares.is_full() || self.is_closed() || is_salvage { u64::MAX } else { due_ms }
+        if self.jobs.shares.is_full() || self.mode.is_closed() || is_salvage { u64::MAX } else { due_ms }
     }
 
     pub(super) fn stored_job(&self, row: &[u8]) -> Result<Option<StoredJob>, EntityError> {
@@ -476,7 +477,7 @@ impl Leader {
     }
 
     pub(super) fn end_job(&mut self, address: Address, job: Job, attempted: Attempted) {
-        if self.holds_messages() && !job.is_timer() {
+        if !self.may(Work::JobResult) && !job.is_timer() {
             return self.jobs.held.push((address, job, attempted));
         }
         if let Some(Running { accounts, since, .. }) = self.jobs.running.remove(&job.id()) {

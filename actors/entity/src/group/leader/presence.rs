@@ -3,6 +3,7 @@
 
 use super::Leader;
 use super::calls::Invocation;
+use super::mode::Work;
 use crate::call::method::TellPresence;
 use crate::call::protocol::{Call, Identity, PresenceReport, Purpose, ReplyTo, Visit};
 use crate::error::EntityError;
@@ -159,7 +160,7 @@ impl Leader {
         let until = self.now() + STEP_WITHIN;
         while let Some((_, row)) = self.sessions.due.first().filter(|(at, _)| *at <= now).cloned()
             && self.now() < until
-            && !self.pending.is_full()
+            && self.may(Work::Job)
         {
             // The call can fail, so the row is compared again.
             self.sessions.compare_at(now + RETRY_AFTER, row.clone());

@@ -1,6 +1,7 @@
 //! The stored side of runs: starts, wakes, cancels and removes them. Each of these is part of the entry of its call.
 
 use super::Leader;
+use super::mode::Work;
 use crate::call::flow::Workflow;
 use crate::call::method::{PUT, SET};
 use crate::call::protocol::{Call, Control, Identity};
@@ -195,9 +196,8 @@ impl Leader {
         id: CallId,
         control: Control,
     ) -> Result<bool, EntityError> {
-        if self.is_closed() {
-            return Err(self.refusal_while_closed());
-        }
+        self.check(Work::Call)?;
+
         let mut changes = Changes::new();
         let Some(run) = self.runs(address, &changes)?.into_iter().find(|run| run.id == id) else {
             return Ok(false);

@@ -8,8 +8,8 @@ use crate::store::rows::STANDBY;
 
 impl Leader {
     fn put_standby(&mut self, standby: Standby) -> Result<(), EntityError> {
-        self.standby = Some(standby);
-        self.put_own_row(STANDBY, self.standby.clone())
+        self.mode.rows.standby = Some(standby);
+        self.put_own_row(STANDBY, self.mode.rows.standby.clone())
     }
 
     /// [`EntityError::Conflict`] means that another command has taken over.
@@ -19,14 +19,14 @@ impl Leader {
             return Err(EntityError::Wrong(why.to_owned()));
         }
 
-        let standby = self.standby.clone().unwrap_or_default();
-        let may_write = self.progress_of(archive) == Some(false) && standby.turn <= turn;
+        let standby = self.mode.rows.standby.clone().unwrap_or_default();
+        let may_write = self.mode.progress_of(archive) == Some(false) && standby.turn <= turn;
         may_write.then_some(Standby { turn, ..standby }).ok_or(EntityError::Conflict)
     }
 
     pub(super) fn claim(&mut self, archive: &str, command: Option<u64>) -> Result<Standby, EntityError> {
-        let before = self.standby.clone().unwrap_or_default();
-        if before.is_sealed && self.progress_of(archive).is_some() {
+        let before = self.mode.rows.standby.clone().unwrap_or_default();
+        if before.is_sealed && self.mode.progress_of(archive).is_some() {
             return Ok(before);
         }
         let standby = self.standby_in(archive, (command.unwrap_or(before.turn.0 + 1), 0))?;

@@ -1,6 +1,7 @@
 //! Turns the outcome of a call into rows.
 
 use super::Leader;
+use super::mode::{Obstacle, Work};
 use crate::call::context::Schedule;
 use crate::call::method::{Outcome, PUT};
 use crate::call::protocol::{Call, Identity};
@@ -28,12 +29,11 @@ impl Leader {
             }
             _ => {}
         }
-        // An `async` method has begun before that, and may have written to other keys.
-        if self.is_closed() {
-            return Err(EntityError::Unknown);
-        }
-        if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
-            return Err(EntityError::Refused(refusal));
+
+        match self.check(if effects.deletes { Work::Delete } else { Work::Write }) {
+            // An `async` method has begun before the group was closed, and may have written to other keys.
+            Err(Obstacle::Closed(_)) => return Err(EntityError::Unknown),
+            checked => checked?,
         }
 
         let mut changes = Changes::new();
