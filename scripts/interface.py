@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that programs of earlier releases keep compiling, and that the interface grows only by what the manual names.
+"""Checks that programs of earlier releases keep compiling, and that the interface grows only by what is documented.
 
     scripts/interface.py                    compares the working tree with every release in tests/released
     scripts/interface.py --record COMMIT    stores the interface of a new release there
@@ -383,10 +383,12 @@ def check() -> bool:
 
     new = promised(interface, added(interface, [read_release(commit) for commit in RELEASES]))
     names = {item_name(fact) for fact in new} - {""}
-    unnamed = names - words_of_the_manual()
+    shown = interface.facade()
+    hidden = {fact for fact in new if not shown & {fact[2], f"{fact[0]}::{item_name(fact)}"}}
+    unnamed = {item_name(fact) for fact in hidden} - {""} - words_of_the_manual()
     print(f"new in the interface: {', '.join(sorted(names)) or 'nothing'}")
     for fact in sorted(fact for fact in new if item_name(fact) in unnamed):
-        print(f"{fact[0]}: the manual does not name {item_name(fact)}; put it under `internal`, or hide the member")
+        print(f"{fact[0]}: neither rustdoc nor the manual shows {item_name(fact)}; show it, or move it to `internal`")
     return is_good and not unnamed
 
 

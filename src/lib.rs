@@ -36,13 +36,15 @@
 //!
 //! | to | see |
 //! |---|---|
-//! | write an entity | `entities`, with the feature of that name or in the crate `ringwork-entity` |
+//! | write an entity | [`entities`], with the feature of that name or in the crate `ringwork-entity` |
 //! | write a merging module | [`prelude`] |
 //! | add it to a node, and call it from routes | [`modules`], [`program::run`] |
 //! | test it | [`testing`], and the crate `ringwork-sim` |
 //! | run a node inside another program | [`server`] and [`settings`], or [`node`] without HTTP |
 //!
 //! What a release has made public keeps compiling, also where it is hidden here. [`internal`] is the exception.
+//!
+#![cfg_attr(not(feature = "entities"), doc = "[`entities`]: ../ringwork_entity/entities/index.html")]
 
 mod compat;
 #[doc(hidden)]

@@ -25,7 +25,6 @@ pub async fn serve(settings: &Settings) -> Result<Served, ServeError> {
 
 /// Like [`serve`], with custom run-time settings and modules. With `rebuild`, the node replaces a lost store with an
 /// empty one and fetches its data from other replicas.
-#[doc(hidden)]
 pub async fn serve_program(
     settings: &Settings,
     rebuild: bool,

@@ -105,7 +105,6 @@ impl Settings {
     }
 
     /// The value of a key as JSON, or `None` if there is no such key.
-    #[doc(hidden)]
     pub fn value(&self, key: &str) -> Option<serde_json::Value> {
         let tree = serde_json::to_value(self).ok()?;
         let field = key.split('.').try_fold(&tree, |table, part| table.get(part));
@@ -146,7 +145,6 @@ impl From<&Settings> for node::Settings {
 
 impl Loaded {
     /// Every key in the order of the reference file, with its value and the value's origin.
-    #[doc(hidden)]
     pub fn values(&self) -> impl Iterator<Item = (&'static Key, serde_json::Value, Origin)> {
         keys().map(|key| {
             let value = self.settings.value(key.name).unwrap_or_default();

@@ -186,7 +186,7 @@ pub(super) const REQUESTS: &[Row] = &[
         &["starting"],
         "the node has not yet heard from the other members (3 s at most) and would treat them all as down. \
          Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` are served",
-        "if it lasts, the node [waits for the security settings](security.md#a-node-that-starts)",
+        "if it lasts, the node [waits for the security settings](security.md#logins-at-a-node-that-has-just-started)",
     ),
     (
         "503",

@@ -93,7 +93,6 @@ pub struct AppState {
 
 impl AppState {
     /// Whether the node serves.
-    #[doc(hidden)]
     pub fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Relaxed)
             && !self.core.is_stopping()

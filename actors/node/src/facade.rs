@@ -1,9 +1,6 @@
 //! The documented interface: what authors of modules, and programs that embed a node, use of the inner crates.
 
 /// What a module needs, in one import.
-///
-/// This includes the low-level trait [`Vnode`](ringwork_core::module::vnode::Vnode) and its types. They are documented
-/// in [`ringwork_core::module`].
 pub mod prelude {
     #[doc(inline)]
     pub use ringwork_cluster::actor::{ActorModule, Call, Entries, Handles, OfActor, VnodeHandle};
@@ -11,8 +8,9 @@ pub mod prelude {
     pub use ringwork_core::prelude::*;
     #[doc(inline)]
     pub use ringwork_core::prelude::{
-        CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Latest, Lease, Max, Min, OfItems,
-        Once, Outgoing, Ranking, Runs, SavedItems,
+        After, CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Keyspace, Latest, Lease, Max,
+        Merged, Min, OfItems, Once, Outcome, Outgoing, Ranking, Resolution, Runs, SavedItems, Turn, Vnode,
+        Wire,
     };
     #[doc(inline)]
     pub use ringwork_server::command::outgoing::{HttpClient, http_client};
@@ -29,18 +27,14 @@ pub mod prelude {
 }
 
 /// Tests of a module on one replica, and against the laws.
-///
-/// `TestHarness`, `check_laws` and `check_listing_laws` test a low-level `Vnode`. They are here too, and are documented
-/// in [`ringwork_core::module::testing`].
 pub mod testing {
     #[doc(inline)]
     pub use ringwork_core::module::testing::{
-        Draw,
+        Draw, check_laws, check_listing_laws,
         commands::{call, check_module, harness, run, save},
         format::check_format,
+        harness::TestHarness,
     };
-    #[doc(hidden)]
-    pub use ringwork_core::module::testing::{check_laws, check_listing_laws, harness::TestHarness};
 }
 
 /// A node without HTTP, inside another program.
@@ -56,13 +50,9 @@ pub mod node {
 pub mod modules {
     #[doc(inline)]
     pub use ringwork_server::modules::{
-        ActorAt, ActorFactory, Actors, AppState, At, CallError, Calls, Claimed, Following, FollowingAll,
-        LoggedIn, Metric, Module, Modules, Needed, Permissions, Problem, Route, Routes, Service, Visitor,
-        events,
-    };
-    #[doc(hidden)]
-    pub use ringwork_server::modules::{
-        Buckets, CommandHelp, DashboardView, DevPort, Examples, Port, ShownInHelp,
+        ActorAt, ActorFactory, Actors, AppState, At, Buckets, CallError, Calls, Claimed, CommandHelp,
+        DashboardView, DevPort, Examples, Following, FollowingAll, LoggedIn, Metric, Module, Modules, Needed,
+        Permissions, Port, Problem, Route, Routes, Service, ShownInHelp, Visitor, events,
     };
 }
 
@@ -78,9 +68,9 @@ pub mod program {
 #[allow(deprecated)]
 pub mod server {
     #[doc(inline)]
-    pub use ringwork_server::server::{ServeError, Served, options, serve, trial_options};
+    pub use ringwork_server::server::{ServeError, Served, options, serve, serve_program, trial_options};
     #[doc(hidden)]
-    pub use ringwork_server::server::{app_state, look_around, serve_given, serve_program, wait_for_members};
+    pub use ringwork_server::server::{app_state, look_around, serve_given, wait_for_members};
 }
 
 /// A node's settings. They are loaded once, before anything starts. `ringwork config reference` describes them.

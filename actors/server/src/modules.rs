@@ -45,7 +45,6 @@ pub type Calls<M> = web::Data<Service<OfItems<M>>>;
 pub type Actors<A> = web::Data<Service<OfActor<A>>>;
 
 /// Adds a module's routes; each HTTP worker calls it once.
-#[doc(hidden)]
 pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
 type Host = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
@@ -205,7 +204,6 @@ impl Module {
     }
 
     /// Adds routes that are built from the started node.
-    #[doc(hidden)]
     pub fn routes_over(
         mut self,
         make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Routes> + 'static,
@@ -455,7 +453,6 @@ impl Modules {
     }
 
     /// Adds the modules and commands of `others`.
-    #[doc(hidden)]
     pub fn extend(mut self, others: Self) -> Self {
         self.built_in.extend(others.built_in);
         self.open.extend(others.open);

@@ -528,7 +528,6 @@ impl Served {
     }
 
     /// Its metrics, as `GET /metrics` answers.
-    #[doc(hidden)]
     pub fn metrics(&self) -> String {
         operate::metrics::of(&self.state).text()
     }
@@ -553,7 +552,6 @@ impl Served {
 
     /// Completes, with the reason, when the node must stop by itself: its store has failed permanently, or it is no
     /// longer a cluster member.
-    #[doc(hidden)]
     pub async fn ending(&self) -> Ending {
         let core = self.node.core();
         tokio::select! {

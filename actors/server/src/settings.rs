@@ -171,7 +171,6 @@ impl Settings {
     }
 
     /// The value of a key as JSON, or `None` if there is no such key.
-    #[doc(hidden)]
     pub fn value(&self, key: &str) -> Option<serde_json::Value> {
         if let Some(path) = key.strip_prefix("module.") {
             let mut parts = path.split('.');
@@ -196,7 +195,6 @@ impl Settings {
 
 impl Loaded {
     /// Every key in the order of the reference file, with its value and the value's origin.
-    #[doc(hidden)]
     pub fn values(&self) -> impl Iterator<Item = (&'static Key, serde_json::Value, Origin)> {
         keys().map(|key| {
             let value = self.settings.value(key.name).unwrap_or_default();

@@ -59,6 +59,40 @@ pub(crate) struct Effects {
 /// The surroundings of a call. A method gets it by taking `&Context` or `&mut Context` after `self`.
 ///
 /// Nothing happens unless the call succeeds. Going past a limit makes it fail.
+///
+/// ```
+/// # use ringwork_entity as ringwork;
+/// use ringwork::entities::*;
+/// use serde::{Deserialize, Serialize};
+/// use std::time::Duration;
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Seat {
+///     holder: Option<String>,
+/// }
+///
+/// #[ringwork::entity("seats")]
+/// impl Seat {
+///     /// The new state, the event and the timer are committed together.
+///     #[route]
+///     fn hold(&mut self, context: &mut Context, holder: String) {
+///         self.holder = Some(holder);
+///         context.publish("held");
+///         context.set_timer("expiry", Duration::from_secs(600), Self::later().release());
+///     }
+///
+///     fn release(&mut self, context: &mut Context) {
+///         context.delete();
+///     }
+/// }
+///
+/// # fn main() {
+/// // A unit test needs no node: its context records what the method asks for.
+/// let mut context = Context::for_test("12A", 0);
+/// Seat::default().hold(&mut context, "ann".to_owned());
+/// assert_eq!(context.recorded().len(), 2);
+/// # }
+/// ```
 pub struct Context {
     key: String,
     user: Option<String>,

@@ -131,6 +131,43 @@ impl Target for FlowKey {
 }
 
 /// One run of a workflow of the entity `E`. Each await has a name of its own, under which its result is recorded.
+///
+/// After a crash the workflow is replayed: an await with a recorded result returns that result, and does not run again.
+///
+/// ```
+/// # use ringwork_entity as ringwork;
+/// use ringwork::entities::*;
+/// use serde::{Deserialize, Serialize};
+/// use std::time::Duration;
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Trial {
+///     has_ended: bool,
+/// }
+///
+/// #[ringwork::entity("trials")]
+/// impl Trial {
+///     #[route]
+///     fn begin(&mut self, context: &mut Context, address: String) {
+///         context.run("trial", Self::later().accompany(address));
+///     }
+///
+///     #[workflow]
+///     async fn accompany(flow: &Flow<Self>, address: String) -> Result<(), Cancelled> {
+///         // A step runs at least once. Each attempt gets the same id, which serves as an idempotency key.
+///         flow.step("welcome", async |id| send_welcome(&address, id).await).await;
+///         flow.sleep("two weeks", Duration::from_secs(14 * 24 * 3600)).await?;
+///         flow.call("end", flow.own().end()).await;
+///         Ok(())
+///     }
+///
+///     fn end(&mut self) {
+///         self.has_ended = true;
+///     }
+/// }
+/// # async fn send_welcome(_: &str, _: CallId) -> Result<(), String> { Ok(()) }
+/// # fn main() {}
+/// ```
 pub struct Flow<E> {
     journal: Rc<Journal>,
     entity: PhantomData<E>,

@@ -79,8 +79,8 @@ impl Problem {
     #[doc(hidden)]
     pub fn foreign_origin(origin: &str) -> Self {
         let detail = format!(
-            "the request comes from a web page of {:?}, and only this node's own pages may make \
-             changes; nothing was changed. A proxy must pass on the header Host",
+            "the request comes from a web page of {:?}, and only this node's own pages and those of \
+             http.allowed_origins may make changes; nothing was changed. A proxy must pass on the header Host",
             quoted(origin)
         );
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Forbidden", detail)
@@ -231,7 +231,6 @@ impl Problem {
     }
 
     /// 405: the path does not support the method.
-    #[doc(hidden)]
     pub fn method(method: &str, allowed: &'static str) -> Self {
         let detail = format!("{} is not supported here; allowed: {allowed}", quoted(method));
         let status = StatusCode::METHOD_NOT_ALLOWED;
@@ -253,13 +252,11 @@ impl Problem {
     }
 
     /// 413: too large.
-    #[doc(hidden)]
     pub fn too_large(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large", detail)
     }
 
     /// 415: not JSON.
-    #[doc(hidden)]
     pub fn media_type() -> Self {
         let detail = "send the body as JSON, with the header 'Content-Type: application/json'";
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not-json", "Unsupported media type", detail)
@@ -272,7 +269,6 @@ impl Problem {
     }
 
     /// 503: nothing was written, nothing will be.
-    #[doc(hidden)]
     pub fn refused(refusal: &Refusal) -> Self {
         let code = match refusal {
             // It stays until an operator acts, so there is no Retry-After.
@@ -386,7 +382,6 @@ impl Problem {
     }
 
     /// The answer to send.
-    #[doc(hidden)]
     pub fn response(self) -> HttpResponse {
         let mut response = HttpResponse::build(self.status);
         response.insert_header((CONTENT_TYPE, "application/problem+json"));

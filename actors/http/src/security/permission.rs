@@ -61,7 +61,6 @@ impl Permissions {
     }
 
     /// Verbs that only the role `admin` has. Their use is written to the audit log.
-    #[doc(hidden)]
     pub const fn administer(self, administer: &'static [&'static str]) -> Self {
         Self { administer, ..self }
     }

@@ -114,7 +114,7 @@ fn transfers(api: &mut Api) {
     api.route("POST /admin/outbox/drop", "Drops one").takes::<outbox::DropBody>().answers::<FailingJobs>(200);
 
     use quarantine::{QuarantinedCalls, ReleaseBody};
-    api.route("GET /admin/quarantine", "The calls that have ended a node").answers::<QuarantinedCalls>(200);
+    api.route("GET /admin/quarantine", "The calls that have crashed a node").answers::<QuarantinedCalls>(200);
     let release = api.route("POST /admin/quarantine/release", "Lets one of them run again, or all");
     release.may_take::<ReleaseBody>().answers::<QuarantinedCalls>(200);
 }

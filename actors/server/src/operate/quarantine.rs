@@ -1,4 +1,4 @@
-//! The routes of `ringwork quarantine`: the calls that have ended a node.
+//! The routes of `ringwork quarantine`: the calls that have crashed a node.
 
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -27,7 +27,7 @@ pub(super) struct ReleaseBody {
     id: Option<String>,
 }
 
-/// A call that has ended a node.
+/// A call that has crashed a node.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct QuarantinedCall {
     /// Names the call in `POST /admin/quarantine/release`.
@@ -50,7 +50,7 @@ pub struct QuarantinedCall {
     pub until_ms: Option<u64>,
 }
 
-/// Calls that have ended a node, the oldest one first.
+/// Calls that have crashed a node, the oldest one first.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct QuarantinedCalls {
     /// The calls in quarantine or, after a release, the calls that were released.

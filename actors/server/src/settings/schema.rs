@@ -132,7 +132,7 @@ section! {
         seeds: Vec<String> = Vec::new(), Kind::Endpoints { max: SEEDS_MAX };
         /// The number of partitions, fixed when the cluster is created. With 0 the node uses the size of its
         /// existing ring or of the cluster it joins; a new cluster gets 60 partitions, which three to six
-        /// nodes share equally and which suits up to ten. For a larger cluster, set it on the founder: about
+        /// nodes share equally and which suits up to 20. For a larger cluster, set it on the founder: about
         /// ten partitions per node at the largest expected size, preferably a multiple of the number of
         /// nodes, and at least `quorum.n_val`. Each partition costs every node some memory and files. If it
         /// is not 0, the node refuses to start with or join a ring of another size.

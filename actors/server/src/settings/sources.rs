@@ -42,7 +42,6 @@ impl Override {
     }
 
     /// Parses `--set key=value` for clap. The key and the value are validated later.
-    #[doc(hidden)]
     pub fn from_assignment(assignment: &str) -> Result<Self, String> {
         match assignment.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok(Self::new(key, value, "--set")),

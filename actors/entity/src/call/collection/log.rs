@@ -20,6 +20,25 @@ use std::ops::{Bound, Range, RangeBounds};
 ///
 /// Elements are numbered from 0, and keep their numbers. One that cannot be read fails the call, and so does going past
 /// a limit.
+///
+/// ```
+/// # use ringwork_entity as ringwork;
+/// use ringwork::entities::*;
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Account {
+///     bookings: Log<i64>,
+/// }
+///
+/// let mut account = Account::default();
+/// account.bookings.push(500);
+/// let number = account.bookings.push(-120);
+///
+/// // Removing the oldest element does not renumber the others.
+/// assert_eq!(account.bookings.pop_front(), Some(500));
+/// assert_eq!(account.bookings.get(number), Some(-120));
+/// ```
 pub struct Log<T>(Elements, PhantomData<fn() -> T>);
 
 impl<T> Default for Log<T> {

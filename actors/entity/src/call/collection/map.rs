@@ -18,6 +18,24 @@ use std::ops::RangeBounds;
 ///
 /// A key is a number, `bool`, `String`, `Vec<u8>`, time, or an option or tuple of these. An entry that cannot be read
 /// fails the call, and so does going past a limit.
+///
+/// ```
+/// # use ringwork_entity as ringwork;
+/// use ringwork::entities::*;
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Default, Serialize, Deserialize)]
+/// struct Warehouse {
+///     stock: Map<String, u32>,
+/// }
+///
+/// let mut warehouse = Warehouse::default();
+/// warehouse.stock.insert("tea".to_owned(), 5);
+///
+/// // `get` returns a copy, so an entry is changed with `update`.
+/// warehouse.stock.update("tea", |count| *count -= 1);
+/// assert_eq!(warehouse.stock.get("tea"), Some(4));
+/// ```
 pub struct Map<K, V>(Elements, PhantomData<fn() -> (K, V)>);
 
 impl<K, V> Default for Map<K, V> {
