@@ -15,6 +15,7 @@ pub(crate) struct Auction {
     pub(crate) best: Max<(u64, String)>,
     pub(crate) is_closed: Max<bool>,
 }
+
 #[derive(Clone, PartialEq, Debug, Item)]
 pub(crate) struct Wallet {
     #[item(key)]
@@ -22,13 +23,17 @@ pub(crate) struct Wallet {
     /// By the id of the message, so that a repeat adds nothing.
     pub(crate) charges: BTreeMap<CallId, Max<(String, u64)>>,
 }
+
 pub(crate) struct Auctions;
+
 pub(crate) struct Wallets;
+
 impl ItemModule for Auctions {
     const SERVICE: &str = "auctions";
     type Item = Auction;
     const COMMANDS: &[Runs<Self>] = &[Runs::command::<Step>()];
 }
+
 impl ItemModule for Wallets {
     const SERVICE: &str = "wallets";
     type Item = Wallet;
@@ -41,11 +46,13 @@ pub(crate) enum Step {
     Bid { price: u64, user: String },
     Close,
 }
+
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Sale {
     pub(crate) auction: String,
     price: u64,
 }
+
 impl Effect for Sale {
     const NAME: &str = "webhook";
 }
@@ -53,6 +60,7 @@ impl Effect for Sale {
 impl Command<Auctions> for Step {
     const NAME: &str = "step";
     type Reply = bool; // whether the auction has changed
+
     fn run(self, items: &mut SavedItems<Auctions>) -> Result<bool, ItemsError> {
         let mut auction = items.load(())?;
         let ((price, winner), is_over) = (auction.best.0.clone(), items.now_ms() >= auction.ends_ms.0);
@@ -76,9 +84,11 @@ impl Command<Auctions> for Step {
         items.save(auction).map(|_| true)
     }
 }
+
 impl Command<Wallets> for Sale {
     const NAME: &str = "charge";
     type Reply = ();
+
     fn run(self, items: &mut SavedItems<Wallets>) -> Result<(), ItemsError> {
         let mut wallet = items.load(())?;
         wallet.charges.insert(items.call_id(), Max((self.auction, self.price)));
@@ -92,12 +102,15 @@ async fn post(sale: Sale, id: CallId) -> Result<(), String> {
     let status = request.send_json(&sale).await.map_err(|error| error.to_string())?.status();
     if status.is_success() { Ok(()) } else { Err(format!("the webhook answers {status}")) }
 }
+
 async fn step(calls: Calls<Auctions>, name: Path<String>, step: Json<Step>) -> Result<Json<bool>, Problem> {
     Ok(Json(calls.at(&*name).by_majority().run(step.0).await?))
 }
+
 async fn stream(calls: Calls<Auctions>, name: Path<String>, request: HttpRequest) -> HttpResponse {
     events(&request, calls.at(&*name).follow_all(), |(), item| item.map(|it| (it.best.0, it.is_closed.0)))
 }
+
 async fn charges(calls: Calls<Wallets>, user: Path<String>) -> Result<Json<Vec<(String, u64)>>, Problem> {
     let wallet = calls.at(&*user).get(()).await?;
     Ok(Json(wallet.into_iter().flat_map(|wallet| wallet.charges.into_values()).map(|it| it.0).collect()))

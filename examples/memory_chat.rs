@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Chat {
     logs: BTreeMap<String, BTreeMap<CallId, String>>,
 }
+
 impl Actor for Chat {
     type Context = Context<Self>;
 }
@@ -17,8 +18,10 @@ impl Actor for Chat {
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("()")]
 pub(crate) struct Append(pub(crate) String);
+
 impl Handler<Call<Append>> for Chat {
     type Result = ();
+
     fn handle(&mut self, call: Call<Append>, _: &mut Context<Self>) {
         call.changed(&call.id);
         self.logs.entry(call.key).or_default().insert(call.id, call.message.0);
@@ -28,8 +31,10 @@ impl Handler<Call<Append>> for Chat {
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("Vec<String>")]
 pub(crate) struct Show;
+
 impl Handler<Call<Show>> for Chat {
     type Result = Vec<String>;
+
     fn handle(&mut self, call: Call<Show>, _: &mut Context<Self>) -> Vec<String> {
         self.logs.get(&call.key).into_iter().flat_map(|log| log.values().cloned()).collect()
     }
@@ -40,6 +45,7 @@ impl ActorModule for Chat {
     const MESSAGES: &[Handles<Self>] = &[Handles::at_all::<Append>("append"), Handles::read::<Show>("show")];
     type Id = CallId;
     type Entry = String;
+
     fn entries(&mut self) -> &mut impl Entries<CallId, String> {
         &mut self.logs
     }
@@ -48,9 +54,11 @@ impl ActorModule for Chat {
 async fn append(chat: Actors<Chat>, user: Path<String>, text: String) -> Result<Json<()>, Problem> {
     Ok(Json(chat.at(&*user).send(Append(text)).await?))
 }
+
 async fn show(chat: Actors<Chat>, user: Path<String>) -> Result<Json<Vec<String>>, Problem> {
     Ok(Json(chat.at(&*user).send(Show).await?))
 }
+
 fn routes(app: &mut ServiceConfig) {
     app.service(web::resource("/log/{user}").post(append).get(show));
 }

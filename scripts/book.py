@@ -21,7 +21,7 @@ ROOT = Path(__file__).resolve().parent.parent
 README = ROOT / "README.md"
 SUMMARY = ROOT / "docs/SUMMARY.md"
 IMAGES = {".png", ".svg"}
-LANGUAGES = {".rs": "rust", ".py": "python", ".toml": "toml"}
+LANGUAGES = {".rs": "rust", ".py": "python"}
 # Code is matched too, so that nothing in it is taken for a link.
 CODE_OR_LINK = re.compile(r"^```.*?^```|`[^`]*`|\]\((?P<path>[^)#:\s]+)(?P<anchor>#[^)]*)?\)", re.DOTALL | re.MULTILINE)
 
@@ -29,6 +29,16 @@ CODE_OR_LINK = re.compile(r"^```.*?^```|`[^`]*`|\]\((?P<path>[^)#:\s]+)(?P<ancho
 def linked_files(page: Path) -> list[Path]:
     links = CODE_OR_LINK.finditer(page.read_text())
     return [(page.parent / link["path"]).resolve() for link in links if link["path"]]
+
+
+def toml_sections(text: str) -> str:
+    """Gives each table a heading, so that the search leads to that table, and not to the whole file."""
+    sections = []
+    for part in re.split(r"(?m)^(?=(?:#.*\n)*\[)(?<=\n\n)", text):
+        table = re.search(r"(?m)^\[(.+)\]", part)
+        heading = f"## {table[1]}\n\n" if table else ""
+        sections.append(f"{heading}````toml\n{part.strip()}\n````\n")
+    return "\n".join(sections)
 
 
 class Sources:
@@ -70,6 +80,8 @@ class Sources:
             place.write_text(f"{head}<h1>{name}</h1>\n<pre>{html.escape(text)}</pre>\n")
         elif file.suffix == ".md":
             place.write_text(self.relinked(file, place.parent))
+        elif file.suffix == ".toml":
+            place.write_text(f"# {name}\n\n{toml_sections(file.read_text())}")
         else:
             place.write_text(f"# {name}\n\n````{LANGUAGES.get(file.suffix, 'text')}\n{file.read_text()}````\n")
 

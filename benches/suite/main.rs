@@ -144,7 +144,8 @@ fn main() -> Outcome {
     };
     let (clock, errors) = (ringwork::runtime::platform::time::Clock::system(), &mut std::io::stderr());
     let heading = table::heading(&arguments.commit, clock.wall_ms());
-    let manual = arguments.write.map(|manual| (manual, format!("{}.\n\n", table::machine())));
+    let manual =
+        arguments.write.map(|manual| (manual, format!("Measured on {} of memory.\n\n", table::machine())));
     let (suite, mut table) =
         (Suite { programs, rounds: arguments.rounds, directory, manual }, Table::default());
     if arguments.entities.is_some() || arguments.costs {

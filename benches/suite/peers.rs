@@ -187,7 +187,7 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
 /// The table for the manual.
 fn markdown(costs: &Costs, resident_mb: [f64; 3]) -> String {
     let mut text = format!(
-        "| CPU of all servers, µs | {} | ringwork, a second |\n|---|---|---|---|---|\n",
+        "| CPU of all servers, µs | {} | ringwork's operations per second |\n|---|---|---|---|---|\n",
         NAMES.join(" | ")
     );
     for (row, cost) in ROWS.iter().zip(costs) {
