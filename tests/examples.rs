@@ -25,6 +25,15 @@ mod rate_limiter;
 #[path = "examples/registers.rs"]
 mod registers;
 
+/// The snippets of the manual.
+#[allow(dead_code)]
+#[path = "guides"]
+mod guides {
+    mod actors;
+    mod mapreduce;
+    mod modules;
+}
+
 use bidders::Bidders;
 use chat_clients::Writers;
 use durable_chat::DurableChat;

@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
 """The workflow of examples/shop.rs, with a partner that fails, hangs and answers late. Needs root and iproute2.
 
-Five nodes begin with an earlier release of the shop, which `ledger` of tests/entities contains. While the orders come
-in, nodes fail as in entity.py, one joins, the present shop is rolled out, and a backup is taken. Then that is restored.
+Five nodes begin with an earlier release of the shop. While the orders come in, nodes fail as in entity.py, one joins,
+the present shop is rolled out, and a backup is taken. Then that is restored.
+
+`ledger` of tests/entities contains both releases. Its build script adds `sent_at` to their requests, because the time
+of arrival does not tell when a step began: its node may have been paused in between.
 """
 
 import argparse
@@ -118,10 +121,10 @@ class Drill:
         self.cluster.joining.start()
         self.cluster.change_to([*self.cluster.members, self.cluster.joining])
 
-    def roll_out(self, program: str) -> None:
+    def roll_out(self) -> None:
         for node in self.cluster.members:
             node.stop(random.choice([signal.SIGTERM, signal.SIGKILL]))
-            node.program = program
+            node.environment["LEDGER_VERSION"] = "present-shop"
             node.start()
             time.sleep(2)
 
@@ -166,14 +169,14 @@ class Drill:
         requests = (request for account in self.partner.accounts.values() for request in account.requests)
         return dict(collections.Counter(step for sent_at, step, _ in requests if sent_at > since))
 
-    def run(self, program: str, orders: int, rounds: int) -> None:
+    def run(self, orders: int, rounds: int) -> None:
         cluster = self.cluster
         form(cluster.members)
         for item, count in ITEMS.items():
             self.shop.insist(f"/stock/{item}/add", {"count": count})
 
         faults: list[tuple[Callable[[], None], int]] = [(functools.partial(disturb, cluster, 1), 20)]
-        events = [*faults, (self.join, 8), (lambda: self.roll_out(program), 16), *faults * (rounds - 1), (self.back_up, 6)]
+        events = [*faults, (self.join, 8), (self.roll_out, 16), *faults * (rounds - 1), (self.back_up, 6)]
         for number, (event, seconds) in enumerate(events):
             self.during(event, seconds, [str(order) for order in range(number, orders, len(events))])
         self.check(time.time(), lambda _: True)
@@ -183,7 +186,8 @@ class Drill:
         require(self.requests(0).keys() == set(STEPS), "a step has never run")
 
         restored_at, self.partner.is_faulty = time.time(), False
-        cluster.members, cluster.restored.program = [cluster.restored], program
+        cluster.members = [cluster.restored]
+        cluster.restored.environment["LEDGER_VERSION"] = "present-shop"
         cluster.restored.start()
         cluster.restored.run("restore", cluster.backups)
         self.check(self.backup_at, lambda sent_at: not self.backup_at <= sent_at <= restored_at)
@@ -193,7 +197,6 @@ class Drill:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("ledger")
-    parser.add_argument("shop")
     parser.add_argument("--orders", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=3, help="of kills, pauses and splits")
     parser.add_argument("--ring-size", type=int, default=60)
@@ -206,7 +209,7 @@ def main() -> None:
         for node in [*cluster.members, cluster.joining, cluster.restored]:
             node.settings += [f"module.shop.partner_url=http://{PARTNER[0]}:{PARTNER[1]}"]
             node.settings += [f"module.shop.pay_within_seconds={PAY_WITHIN_SECONDS}"]
-        Drill(cluster).run(arguments.shop, arguments.orders, arguments.rounds)
+        Drill(cluster).run(arguments.orders, arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -32,5 +32,17 @@ mod trip;
 mod trip_scripts;
 mod workflows;
 
+/// The snippets of the manual.
+#[allow(dead_code)]
+#[path = "../guides"]
+mod guides {
+    mod collections;
+    mod entities;
+    mod quarantine;
+    mod timers;
+    mod visitors;
+    mod workflows;
+}
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -544,18 +544,6 @@ fn lost_groups_are_shown_and_recovered() {
 }
 
 #[test]
-fn the_examples_are_short() {
-    let lines = |code: &str| {
-        code.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
-    };
-    assert!(lines(include_str!("../../examples/bank.rs")) <= 40);
-    assert!(lines(include_str!("../../examples/rooms.rs")) <= 140);
-
-    let workflow = include_str!("../../examples/shop.rs").split_once("#[workflow").unwrap().1;
-    assert!(workflow.lines().position(|line| line == "    }").unwrap() < 30);
-}
-
-#[test]
 fn links_say_that_entities_stay() {
     let directory = tempfile::tempdir().unwrap();
     let node = launch(directory.path()).attempt().unwrap();

@@ -1,7 +1,7 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop`.
+//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop` or `present-shop`.
 
 mod club;
 mod echo;
@@ -12,6 +12,10 @@ mod trip;
 
 mod earlier_shop {
     include!(concat!(env!("OUT_DIR"), "/earlier_shop.rs"));
+}
+
+mod present_shop {
+    include!(concat!(env!("OUT_DIR"), "/present_shop.rs"));
 }
 
 use ringwork::entities::*;
@@ -160,6 +164,7 @@ fn main() -> std::process::ExitCode {
         Ok("trip") => trip::add(modules),
         Ok("corrected-trip") => modules.entity::<trip::Corrected>(),
         Ok("earlier-shop") => return earlier_shop::main(),
+        Ok("present-shop") => return present_shop::main(),
         Ok("journal") => modules.entity::<sized::Journal>(),
         _ => sized::add(modules.entity::<Account>()),
     })

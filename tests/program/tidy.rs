@@ -185,44 +185,61 @@ fn the_tests_that_the_manual_names_exist() {
     );
 }
 
+/// The language and the lines of each code block of a page, without indentation and blank lines.
+fn code_blocks(page: &str) -> Vec<(&str, Vec<&str>)> {
+    let mut blocks = Vec::new();
+    let mut lines = trimmed_lines(page).into_iter();
+    while let Some(language) = lines.find_map(|line| line.strip_prefix("```")) {
+        blocks.push((language, lines.by_ref().take_while(|line| *line != "```").collect()));
+    }
+    blocks
+}
+
+fn trimmed_lines(text: &str) -> Vec<&str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+}
+
+/// Whether `source` has the lines of `snippet` in one piece. A line `// …` of the snippet stands for any lines.
+fn is_excerpt(snippet: &[&str], mut source: &[&str]) -> bool {
+    for piece in snippet.split(|line| *line == "// …").filter(|piece| !piece.is_empty()) {
+        let Some(start) = source.windows(piece.len()).position(|lines| lines == piece) else { return false };
+        source = &source[start + piece.len()..];
+    }
+    true
+}
+
 #[test]
-fn the_guide_for_modules_shows_the_code_of_the_examples() {
-    let examples = [
-        "examples/notes.rs",
-        "examples/bank.rs",
-        "examples/rooms.rs",
-        "tests/examples/bank_tests.rs",
-        "examples/job_queue.rs",
-        "examples/memory_chat.rs",
-        "examples/auction.rs",
-        "examples/shop.rs",
-        "tests/examples/shop_tests.rs",
-        "examples/presence.rs",
-        "tests/process/two_releases.rs",
-    ];
-    let code: Vec<String> =
-        examples.iter().map(|file| fs::read_to_string(root().join(file)).unwrap()).collect();
-    let pages = [
-        "README.md",
-        "docs/modules.md",
-        "docs/entities.md",
-        "docs/collections.md",
-        "docs/visitors.md",
-        "docs/browsers.md",
-        "docs/workflows.md",
-        "docs/items.md",
-        "docs/actors.md",
-        "docs/timers.md",
-        "docs/vnodes.md",
-        "docs/module-tests.md",
-    ];
-    let guide = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
-    let blocks: Vec<&str> =
-        guide.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    assert!(blocks.len() > 5);
-    let lines = blocks.iter().flat_map(|block| block.lines()).filter(|line| !line.is_empty());
-    let is_known = |line: &str| code.iter().any(|code| code.lines().any(|other| other == line));
-    complain(lines.filter(|line| !is_known(line)).map(|line| format!("in no example: {line}")).collect());
+fn each_rust_snippet_of_the_manual_is_highlighted_and_compiled() {
+    let compiled = ["examples", "tests/examples", "tests/guides", "tests/process/two_releases.rs"];
+    let mut sources = files("rs");
+    sources.retain(|(path, _)| compiled.iter().any(|place| path.starts_with(place)));
+
+    // tests/manual/first_hour.py builds the code of the tutorials.
+    let mut pages = files("md");
+    pages.retain(|(path, _)| path == Path::new("README.md") || path.parent() == Some(Path::new("docs")));
+    pages.retain(|(path, _)| !path.to_string_lossy().starts_with("docs/tutorial"));
+
+    let looks_like_rust = |line: &&str| {
+        ["#[", "fn ", "async fn ", "let ", "impl "].iter().any(|start| line.starts_with(start))
+            || line.ends_with(");")
+    };
+    let mut wrong = Vec::new();
+    let mut snippets = 0;
+    for (path, page) in &pages {
+        for (language, lines) in code_blocks(page) {
+            let is_compiled = || sources.iter().any(|(_, code)| is_excerpt(&lines, &trimmed_lines(code)));
+            match language {
+                "rust" if is_compiled() => snippets += 1,
+                "rust" => wrong.push(format!("{}: put this into tests/guides: {lines:?}", path.display())),
+                "text" | "" if lines.iter().any(looks_like_rust) => {
+                    wrong.push(format!("{}: mark this as rust: {lines:?}", path.display()))
+                }
+                _ => {}
+            }
+        }
+    }
+    complain(wrong);
+    assert!(snippets > 40, "only {snippets} snippets were found");
 }
 
 /// For each crate its modules, in the order in which they may import: a module uses those before it, never those after.

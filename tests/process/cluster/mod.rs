@@ -16,7 +16,6 @@ mod new_owners;
 mod objects;
 mod quorums;
 mod replacement;
-mod restart;
 mod safety;
 mod search;
 mod security;

@@ -3,6 +3,8 @@
 use crate::address::own_address;
 use crate::client::{Answer, ask};
 use crate::wait::{PATIENCE, wait_until, waited_for, waited_for_within};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -178,7 +180,8 @@ impl Launch {
     }
 
     fn spawn_at(&self, http: SocketAddr, errors: impl Into<Stdio>) -> RunningNode {
-        let child = self.command(http).stderr(errors).stdin(Stdio::null()).spawn().unwrap();
+        let child =
+            self.command(http).stderr(errors).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
         RunningNode { child, address: http, log: self.log() }
     }
 
@@ -283,9 +286,8 @@ impl RunningNode {
 
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
-        let sent =
-            Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        let signal: Signal = format!("SIG{name}").parse().unwrap();
+        kill(Pid::from_raw(self.child.id().try_into().unwrap()), signal).unwrap();
 
         // On a busy machine, threads go on until the one that takes the signal gets its turn.
         if name == "STOP" && cfg!(target_os = "linux") {

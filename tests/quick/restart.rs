@@ -4,8 +4,7 @@ use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::load::{Load, check_all_there};
 use std::time::Duration;
 
-#[test]
-fn acknowledged_writes_survive_killing_all_nodes_at_once() {
+pub(crate) fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
     let addresses: Vec<_> = (0..3).map(|number| cluster.address(number)).collect();
     let load = Load::run(&addresses, "before", |load| {
