@@ -4,6 +4,10 @@
 set -euo pipefail
 
 if [ $# -eq 0 ]; then
+  # This is how `cargo clippy -- -D warnings` calls the compiler, so the crates that it has checked are not checked again.
+  RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver"
+  export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
+
   # The cfg keeps cargo from taking the result of a plain `cargo doc` for this one.
   RUSTDOC="$(realpath "$0")" RUSTDOCFLAGS="-D warnings --cfg with_json" \
     exec cargo doc --locked --workspace --lib --features ringwork/simulation --no-deps --document-private-items --keep-going

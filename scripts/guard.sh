@@ -28,8 +28,8 @@ if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
   skip "$record is of another kind of machine than $host."
 fi
 
-program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --features entities --bench counted \
-  --message-format=json-render-diagnostics |
+program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --features heavy-tests,entities \
+  --bench counted --message-format=json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\/counted-[^"]*\)".*/\1/p' | tail -n 1)"
 [ -x "$program" ] || { echo "cargo has not said where it put benches/counted" >&2; exit 1; }
 
@@ -76,7 +76,7 @@ xargs -P "$(nproc)" -L 1 bash -c 'count "$1" "$2"' _ <"$work/chosen"
 if [ -n "$renew" ]; then
   [ $# -eq 0 ] || { echo "--record renews all of them" >&2; exit 2; }
   {
-    echo "# Instructions and allocations of one operation of each path of benches/counted, in the build of scripts/sim.sh."
+    echo "# Instructions and allocations of one operation of each path of benches/counted, with .cargo/optimized.toml."
     echo "# Made by scripts/guard.sh --record; compared by scripts/guard.sh, which .ci/run calls."
     echo "toolchain = \"$toolchain\""
     echo "host = \"$host\""

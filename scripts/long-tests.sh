@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The checks that take too long for .ci/run, in the optimized build of scripts/sim.sh. Run them before a release, and
+# The checks that take too long for .ci/run, in the optimized build of the heavy tests. Run them before a release, and
 # after a change to replication, handoff or storage.
 #
 #   scripts/long-tests.sh                                     many seeds, upgrades, all clients, and tests/long
@@ -15,18 +15,20 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh
   scripts/sim.sh --mutants
   scripts/scale.sh
-  LOSS_SEEDS=0..500 cargo test --workspace --test losses
+  LOSS_SEEDS=0..500 cargo test-heavy --test losses
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
-  cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork --example two_modules
+  cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests \
+    --bin ringwork --example two_modules
   tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
   tests/drills/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
   tests/clients/node --install
   tests/clients/node
   tests/clients/nginx
+  scripts/packages.sh "${CARGO_TARGET_DIR:-target}/debug/ringwork"
 fi
 cargo build --workspace --profile test --config .cargo/optimized.toml --features entities --example bank
 if [ $# -eq 0 ]; then
   for drill in sweep growth; do "tests/drills/$drill.py" "${CARGO_TARGET_DIR:-target}/debug/examples/bank"; done
 fi
-RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"
+RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test-heavy --test long -- "$@"

@@ -38,8 +38,12 @@ for release in "$@"; do
     sed -i 's|path = "../../actors/|path = "../../../../../actors/|' "$programs/tests/entities/Cargo.toml"
   fi
 
+  # With today's profiles and the same features, all releases share one check of the crates and their dependencies.
+  sed -i '/^\[profile\./,/^$/d' "$programs/Cargo.toml"
+  sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >>"$programs/Cargo.toml"
+
   cargo check --manifest-path "$programs/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}" --workspace \
-    --all-targets --keep-going --message-format short 2>"$programs.log" ||
+    --features ringwork-core/disk-mutants --all-targets --keep-going --message-format short 2>"$programs.log" ||
     { grep error "$programs.log" >&2; exit 1; }
   echo "the programs of $commit compile"
 done

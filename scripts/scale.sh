@@ -10,6 +10,7 @@ cd "$(dirname "$0")/.."
 
 export SCALE_NODES="${*:-3 30 300}"
 export SCALE_FAULTS="${SCALE_FAULTS-$SCALE_NODES}"
-[ -z "${PROFILE:-}" ] || exec cargo test --profile "$PROFILE" -p ringwork-scale-tests --test scale -- --nocapture
-exec cargo test --workspace --test scale --config profile.test.package.ringwork-entity.opt-level=2 \
+[ -z "${PROFILE:-}" ] ||
+  exec cargo test --profile "$PROFILE" -p ringwork-scale-tests --features heavy-tests --test scale -- --nocapture
+exec cargo test-heavy --test scale --config profile.test.package.ringwork-entity.opt-level=2 \
   --config profile.test.package.ringwork-entity.codegen-units=2 -- --nocapture

@@ -6,14 +6,14 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-options=(--workspace --config .cargo/optimized.toml)
+options=(--config profile.test.package.ringwork.opt-level=1 --config profile.test.package.ringwork.codegen-units=2)
 case "$*" in *--mutant*) options+=(--features ringwork/mutants) ;; esac
 
 if [ "$*" = --mutants ]; then
-  cargo test "${options[@]}" --test examples planted
+  cargo test-heavy "${options[@]}" --test examples planted
 fi
 if [ $# -eq 0 ]; then
-  RINGWORK_TEST_SCALE=full cargo test "${options[@]}" --test sim --test examples
+  RINGWORK_TEST_SCALE=full cargo test-heavy "${options[@]}" --test sim --test examples
 else
-  cargo test "${options[@]}" --test sim -- "$@"
+  cargo test-heavy "${options[@]}" --test sim -- "$@"
 fi

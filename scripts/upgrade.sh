@@ -18,4 +18,4 @@ if [ -z "${RINGWORK_OLD:-}" ]; then
 fi
 [ -x "$RINGWORK_OLD" ] || { echo "RINGWORK_OLD=$RINGWORK_OLD is no program" >&2; exit 2; }
 export RINGWORK_OLD="$(realpath "$RINGWORK_OLD")"
-exec cargo test --test process cluster::upgrade -- --nocapture
+exec cargo test-heavy --test process cluster::upgrade -- --nocapture

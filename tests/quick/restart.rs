@@ -2,16 +2,13 @@
 
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::load::{Load, check_all_there};
-use std::time::Duration;
+use ringwork_test_support::wait::wait_until;
 
 pub(crate) fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
     let addresses: Vec<_> = (0..3).map(|number| cluster.address(number)).collect();
     let load = Load::run(&addresses, "before", |load| {
-        load.go_on_for(Duration::from_secs(3));
-        ringwork_test_support::wait::wait_until("writes are acknowledged", || {
-            load.acknowledged().len() > 100
-        });
+        wait_until("writes are acknowledged", || load.acknowledged().len() > 300);
         for number in 0..3 {
             cluster.kill(number);
         }
@@ -27,7 +24,8 @@ pub(crate) fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     check_all_there(&addresses, &load.acknowledged());
     let after = Load::run(&addresses, "after", |load| {
         cluster.wait_settled();
-        load.go_on_for(Duration::from_secs(2));
+        let before = load.acknowledged().len();
+        wait_until("more writes are acknowledged", || load.acknowledged().len() > before + 100);
     });
     after.check("after");
     check_all_there(&addresses, &load.acknowledged());

@@ -3,7 +3,7 @@
 //! byte.
 //!
 //! ```console
-//! $ cargo test --test sim          # the tests of the simulator, and some seeds
+//! $ cargo test-heavy --test sim    # the tests of the simulator, and some seeds
 //! $ scripts/sim.sh --seed 17           # one seed, and what happened in it
 //! $ scripts/sim.sh --seeds 300         # that many, from 0 on, on all processors
 //! $ scripts/sim.sh --seeds 300 --from 5000

@@ -264,8 +264,6 @@ fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> E
 
 #[cfg(not(feature = "mutants"))]
 fn mutants(_: u64, _: u64, _: Option<&str>, _: Option<&str>) -> ExitCode {
-    eprintln!(
-        "planted faults are compiled in only with the feature: cargo test --test sim --features mutants -- --mutants"
-    );
+    eprintln!("planted faults are compiled in only with the feature: scripts/sim.sh --mutants");
     ExitCode::from(2)
 }

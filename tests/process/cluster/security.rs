@@ -10,9 +10,7 @@ use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-
-/// The duration of the load during each change. It is longer than nodes take to load new certificates.
-const LOADED: &str = "13s";
+use std::sync::Arc;
 
 fn output_of(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().unwrap();
@@ -21,10 +19,10 @@ fn output_of(command: &mut Command) -> String {
 }
 
 /// Starts a chat load on all nodes, with these environment variables.
-fn load(urls: &[String], variables: &[(&str, &str)]) -> Child {
+fn load(urls: &[String], variables: &[(&str, &str)], duration: &str) -> Child {
     let mut command = program();
-    command.args(["bench", "chat", "--json", "--warmup", "0s", "--connections", "6", "--rate", "150"]);
-    command.args(["--read-share", "0.3", "--users", "50", "--prefill", "0", "--duration", LOADED]);
+    command.args(["bench", "chat", "--json", "--warmup", "0s", "--connections", "3", "--rate", "75"]);
+    command.args(["--read-share", "0.3", "--users", "50", "--prefill", "0", "--duration", duration]);
     command.args(["--node", &urls.join(",")]).envs(variables.iter().copied());
     command.stdout(Stdio::piped()).spawn().unwrap()
 }
@@ -36,6 +34,26 @@ fn must_not_have_failed(load: Child, when: &str) {
     let node = &report["node"];
     assert!(node["answered_per_second"].as_f64().unwrap() > 0.0, "{when}: {report}");
     assert_eq!(node["failures"], serde_json::json!({}), "{when}");
+}
+
+/// Keeps up a load until `change` has returned. No request may fail.
+fn under_load<T>(when: &str, urls: &[String], variables: &[(&str, &str)], change: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        // The clients stop when this is dropped, also by a panic.
+        let changing = Arc::new(());
+
+        // The runs differ in length, so that one client is connected while the other starts again.
+        for duration in ["2s", "2700ms"] {
+            let changing = Arc::downgrade(&changing);
+            scope.spawn(move || {
+                while changing.strong_count() > 0 {
+                    must_not_have_failed(load(urls, variables, duration), when);
+                }
+                must_not_have_failed(load(urls, variables, "1s"), when);
+            });
+        }
+        change()
+    })
 }
 
 /// Runs commands with the operator certificate.
@@ -79,17 +97,20 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
     };
 
     // Plain HTTP clients keep working while the nodes start to encrypt cluster traffic.
-    let clients = load(&urls("http"), &[]);
-    operator.run(&["cert", "create", "--out", out]);
-    give_out();
-    let boss: Value =
-        serde_json::from_str(&operator.run(&["user", "add", "boss", "--role", "admin", "--json"])).unwrap();
-    let shop: Value = serde_json::from_str(
-        &operator.run(&["user", "add", "shop", "--role", "writer", "--token", "--json"]),
-    )
-    .unwrap();
+    let (boss, shop) = under_load("while certificates come", &urls("http"), &[], || {
+        operator.run(&["cert", "create", "--out", out]);
+        give_out();
+        let boss: Value =
+            serde_json::from_str(&operator.run(&["user", "add", "boss", "--role", "admin", "--json"]))
+                .unwrap();
+        let shop: Value = serde_json::from_str(
+            &operator.run(&["user", "add", "shop", "--role", "writer", "--token", "--json"]),
+        )
+        .unwrap();
+        wait_until("all nodes use their certificates", || (0..3).all(|number| reloads(number) > 0));
+        (boss, shop)
+    });
     let (password, token) = (boss["password"].as_str().unwrap(), shop["token"].as_str().unwrap());
-    must_not_have_failed(clients, "while certificates come");
 
     // Clients switch to HTTPS and a login, and security becomes required.
     operator.url = url("https", 1);
@@ -97,28 +118,28 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
     std::fs::create_dir(&trusted).unwrap();
     std::fs::copy(certificates.join("authority.pem"), trusted.join("authority.pem")).unwrap();
     let access = [("RINGWORK_LOGIN", token), ("RINGWORK_CERTIFICATES", trusted.to_str().unwrap())];
-    let clients = load(&urls("https"), &access);
-    wait_until("all members are connected with certificates", || {
-        operator.command(&["set", "security.required", "true"]).output().unwrap().status.success()
+    under_load("while the cluster is closed", &urls("https"), &access, || {
+        wait_until("all members are connected with certificates", || {
+            operator.command(&["set", "security.required", "true"]).output().unwrap().status.success()
+        });
+        wait_until("all nodes are closed", || {
+            (0..3).all(|number| cluster.ask(number, "GET", "/chat/users/ann/messages", "").status == 401)
+        });
     });
-    wait_until("all nodes are closed", || {
-        (0..3).all(|number| cluster.ask(number, "GET", "/chat/users/ann/messages", "").status == 401)
-    });
-    must_not_have_failed(clients, "while the cluster is closed");
 
     // All certificates are replaced, those of the authority, too.
     for renewal in ["--new-authority", "--days=300", "--forget-old-authorities"] {
-        let clients = load(&urls("https"), &access);
-        let nodes = (0..3).map(|number| format!("n{}={}", number + 1, cluster.address(number).ip()));
-        let nodes: Vec<String> = nodes.collect();
-        let mut command = operator.command(&["cert", "create", "--out", out]);
-        output_of(command.args(&nodes).arg(renewal));
-        let before = [0, 1, 2].map(reloads);
-        give_out();
-        wait_until("all nodes use the new certificates", || {
-            (0..3).all(|number| reloads(number) > before[number])
+        under_load(renewal, &urls("https"), &access, || {
+            let nodes = (0..3).map(|number| format!("n{}={}", number + 1, cluster.address(number).ip()));
+            let nodes: Vec<String> = nodes.collect();
+            let mut command = operator.command(&["cert", "create", "--out", out]);
+            output_of(command.args(&nodes).arg(renewal));
+            let before = [0, 1, 2].map(reloads);
+            give_out();
+            wait_until("all nodes use the new certificates", || {
+                (0..3).all(|number| reloads(number) > before[number])
+            });
         });
-        must_not_have_failed(clients, renewal);
         std::fs::copy(certificates.join("authority.pem"), trusted.join("authority.pem")).unwrap();
     }
     unauthorized_clients_are_rejected(&cluster, password, token);

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 /// Long enough for a loaded machine; a test that waits this long has failed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
 /// Waits until a condition holds. Panics after a minute or more, by the clock of the runtime.
 pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -42,7 +43,8 @@ pub fn waited_for_at(
         if begun.elapsed() >= patience {
             return Err(patience);
         }
-        std::thread::sleep(every);
+        // Many conditions start a command, so a long wait would keep a core busy without this backoff.
+        std::thread::sleep((begun.elapsed() / 16).min(BACKOFF_MAX).max(every));
     }
     Ok(begun.elapsed())
 }

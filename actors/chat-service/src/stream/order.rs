@@ -250,10 +250,15 @@ mod tests {
     /// Runs a stream for a minute. Returns the time in each id that it sends, the position after it, and when.
     fn stream(log: &[Sent]) -> Vec<(u64, u64, u64)> {
         let (mut order, mut sent) = (Order::new(None, at(BEGIN_MS)), Vec::new());
+        let mut heard_at = std::collections::BTreeMap::<u64, Vec<u64>>::new();
+        for (id, stored, _) in log.iter().filter(|(.., is_heard)| *is_heard) {
+            heard_at.entry(stored.next_multiple_of(10)).or_default().push(*id);
+        }
+
         for ms in (BEGIN_MS..BEGIN_MS + 60_000).step_by(10) {
-            let heard =
-                log.iter().filter(|(_, stored, is_heard)| *is_heard && stored.next_multiple_of(10) == ms);
-            heard.for_each(|(id, ..)| order.hear(message(*id), at(ms)));
+            for id in heard_at.remove(&ms).unwrap_or_default() {
+                order.hear(message(id), at(ms));
+            }
             if ms > BEGIN_MS && at(ms).moment < order.next_read_at(IDLE, at(ms)) {
                 continue;
             }

@@ -13,11 +13,14 @@ use ringwork_search::order::{self, SortValue};
 use ringwork_search::request::{
     Details, EXPLANATION, Facets, Found, Highlight, Hit, Search, SearchFailure, Words,
 };
-use ringwork_search::schema::{DEFAULT_XML, default_schema};
+use ringwork_search::schema::{DEFAULT_XML, Schema, default_schema};
 use serde_json::json;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+
+/// Parsing it for each document would take most of the time of these tests.
+static DEFAULT_SCHEMA: LazyLock<Schema> = LazyLock::new(default_schema);
 
 fn partition(number: usize) -> Partition {
     Partition(number as u16 % 3)
@@ -34,7 +37,7 @@ fn index(directory: Option<&Path>) -> Arc<NodeIndex> {
     let (index, notes) = open(directory, DEFAULT_XML);
     assert!(notes.is_empty());
     for (number, fields) in documents().into_iter().enumerate() {
-        let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+        let (id, text) = prepare(&DEFAULT_SCHEMA, fields, NOW_MS).unwrap();
         index.put(&id, partition(number), &[&text]).unwrap();
         if number % 7 == 0 {
             index.commit(&Notes::new()).unwrap();
@@ -73,7 +76,7 @@ fn every_query_finds_what_a_plain_scan_finds_in_the_same_order() {
     let corpus = Corpus::new();
     let backwards = open(None, DEFAULT_XML).0;
     for (number, fields) in documents().into_iter().enumerate().rev() {
-        let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+        let (id, text) = prepare(&DEFAULT_SCHEMA, fields, NOW_MS).unwrap();
         backwards.put(&id, partition(number), &[&text]).unwrap();
     }
     backwards.commit(&Notes::new()).unwrap();
@@ -158,7 +161,7 @@ fn statistics_are_those_of_the_requested_partitions_without_deleted_documents() 
             let body = format!("rust {}", "ring ".repeat(number % 97));
             let fields = json!({"id": number, "body": body, "tags_ss": ["a", (number % 5).to_string()]});
             let (id, text) =
-                prepare(&default_schema(), serde_json::from_value(fields).unwrap(), NOW_MS).unwrap();
+                prepare(&DEFAULT_SCHEMA, serde_json::from_value(fields).unwrap(), NOW_MS).unwrap();
             index.put(&id, partition(number), &[&text]).unwrap();
         }
         index.commit(&Notes::new()).unwrap();
@@ -198,7 +201,7 @@ fn stable_scores_do_not_depend_on_the_parts_of_an_index() {
                 |(word, at): (&str, usize)| format!("{word} ").repeat((number * at + number / 20) % (at + 2));
             let text = |from| ["a", "b", "c", "d", "e"].into_iter().zip(from..).map(word).collect::<String>();
             let fields = serde_json::from_value(json!({"id": number, "x": text(3), "y": text(5)})).unwrap();
-            let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+            let (id, text) = prepare(&DEFAULT_SCHEMA, fields, NOW_MS).unwrap();
             index.put(&id, partition(number), &[&text]).unwrap();
             if (number + 1) % part_size == 0 {
                 index.commit(&Notes::new()).unwrap();
@@ -232,7 +235,7 @@ fn a_field_without_words_changes_no_score() {
         let index = open(None, DEFAULT_XML).0;
         let score_after = |document: serde_json::Value| {
             let (id, text) =
-                prepare(&default_schema(), serde_json::from_value(document).unwrap(), NOW_MS).unwrap();
+                prepare(&DEFAULT_SCHEMA, serde_json::from_value(document).unwrap(), NOW_MS).unwrap();
             index.put(&id, partition(0), &[&text]).unwrap();
             index.commit(&Notes::new()).unwrap();
             find(&index, &search("body_en:rust")).unwrap().best_score
@@ -503,7 +506,7 @@ fn fields_without_a_slot_give_the_same_results() {
         .flat_map(|number| ["t", "s", "i", "d"].map(|kind| (format!("a{number}_{kind}"), json!(number))));
     crowded.put("many", Partition(9), &[&serde_json::Value::Object(many.collect()).to_string()]).unwrap();
     for (number, fields) in documents().into_iter().enumerate() {
-        let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+        let (id, text) = prepare(&DEFAULT_SCHEMA, fields, NOW_MS).unwrap();
         crowded.put(&id, partition(number), &[&text]).unwrap();
     }
     crowded.commit(&Notes::new()).unwrap();

@@ -7,6 +7,8 @@ use ringwork_search::schema::{Kind, default_schema};
 use ringwork_search::value::{self, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::DEFAULT_SCHEMA;
+
 pub(crate) const CORPUS: &str = include_str!("corpus.json");
 /// One query a line.
 pub(crate) const QUERIES: &str = include_str!("queries.txt");
@@ -125,7 +127,7 @@ impl Corpus {
     /// `None`: there is nothing to search for. `Some(None)`: the document does not match.
     fn score(&self, query: &Query, place: usize) -> Option<Option<f64>> {
         let name = |field: &Option<String>| field.clone().unwrap_or_else(|| "text".to_owned());
-        let kind = |field: &str| default_schema().definition(field).unwrap().kind.clone();
+        let kind = |field: &str| DEFAULT_SCHEMA.definition(field).unwrap().kind.clone();
         let one = |matches: bool| Some(matches.then_some(1.0));
         let any_word = |field: &Option<String>, is: &dyn Fn(&str) -> bool| {
             one(self.content(place, &name(field)).words.iter().any(|(_, word)| is(word)))

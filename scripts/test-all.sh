@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Runs the whole suite: first the light packages in the build of `cargo run`, then the heavy ones in an optimized build.
+# Optimizing the light ones would take longer than their tests do.
+#
+#   scripts/test-all.sh             all tests
+#   scripts/test-all.sh --no-run    any options of `cargo test`
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit
+
+# Every package that is not named here is light, so the tests of a new one cannot be forgotten.
+# The two macro crates would change the features of the light build.
+light=(--workspace)
+heavy=(--config .cargo/optimized.toml --features heavy-tests --package ringwork)
+for name in ring core store kv index benches entity-tests scale-tests derive entity-macro; do
+  light+=(--exclude "ringwork-$name")
+  heavy+=(--package "ringwork-$name")
+done
+
+status=0
+cargo test "${light[@]}" "$@" || status=1
+cargo test "${heavy[@]}" "$@" || status=1
+exit "$status"
