@@ -451,7 +451,8 @@ fn imports_point_downward() {
 fn crates_are_small() {
     let all = files("rs");
     let mut wrong = Vec::new();
-    for name in fs::read_dir(root().join("actors")).unwrap().map(|entry| entry.unwrap().file_name()) {
+    let entries = fs::read_dir(root().join("actors")).unwrap().map(Result::unwrap);
+    for name in entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name()) {
         let code = product_code(&Path::new("actors").join(&name).join("src"), &all);
         let lines: usize = code.iter().map(|(_, _, code)| code.lines().count()).sum();
 

@@ -71,7 +71,9 @@ fn each_combination_of_obstacles_stops_the_work_of_the_table() {
 
 #[test]
 fn a_closed_group_says_why() {
-    let says = |group: &Group, words| matches!(group.check(Work::Call), Err(Obstacle::Closed(why)) if why.contains(words));
+    let says = |group: &Group, words| {
+        EntityError::from(group.check(Work::Call).unwrap_err()).to_string().contains(words)
+    };
     let restore = |is_finished| Some(Restore { backup: "monday".to_owned(), is_finished });
     let mut group = Group::default();
 
