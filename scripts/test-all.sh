@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.." || exit
 # The two macro crates would change the features of the light build.
 light=(--workspace)
 heavy=(--config .cargo/optimized.toml --features heavy-tests --package ringwork)
-for name in ring core store kv index benches entity-tests scale-tests derive entity-macro; do
+for name in ring core store chat kv index benches entity-tests scale-tests derive entity-macro; do
   light+=(--exclude "ringwork-$name")
   heavy+=(--package "ringwork-$name")
 done

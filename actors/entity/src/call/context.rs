@@ -61,7 +61,7 @@ pub(crate) struct Effects {
 /// Nothing happens unless the call succeeds. Going past a limit makes it fail.
 ///
 /// ```
-/// # use ringwork_entity as ringwork;
+/// # extern crate ringwork_entity as ringwork;
 /// use ringwork::entities::*;
 /// use serde::{Deserialize, Serialize};
 /// use std::time::Duration;

@@ -135,7 +135,7 @@ impl Target for FlowKey {
 /// After a crash the workflow is replayed: an await with a recorded result returns that result, and does not run again.
 ///
 /// ```
-/// # use ringwork_entity as ringwork;
+/// # extern crate ringwork_entity as ringwork;
 /// use ringwork::entities::*;
 /// use serde::{Deserialize, Serialize};
 /// use std::time::Duration;

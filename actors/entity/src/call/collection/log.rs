@@ -22,7 +22,7 @@ use std::ops::{Bound, Range, RangeBounds};
 /// a limit.
 ///
 /// ```
-/// # use ringwork_entity as ringwork;
+/// # extern crate ringwork_entity as ringwork;
 /// use ringwork::entities::*;
 /// use serde::{Deserialize, Serialize};
 ///

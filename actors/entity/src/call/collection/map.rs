@@ -20,7 +20,7 @@ use std::ops::RangeBounds;
 /// fails the call, and so does going past a limit.
 ///
 /// ```
-/// # use ringwork_entity as ringwork;
+/// # extern crate ringwork_entity as ringwork;
 /// use ringwork::entities::*;
 /// use serde::{Deserialize, Serialize};
 ///
