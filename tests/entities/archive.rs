@@ -269,6 +269,29 @@ fn a_move_loses_nothing() {
 }
 
 #[test]
+fn a_promoted_standby_refuses_to_follow() {
+    let [old, new] = [8, 8].map(Site::new);
+    let (path, _service) = old.archive("");
+
+    new.run(&format!("restore {path} --finish"));
+    new.refuses(&format!("restore {path} --follow"), "has been promoted");
+}
+
+#[test]
+fn a_restore_says_that_a_closed_cluster_stays_closed() {
+    let [old, new] = [8, 8].map(Site::new);
+    old.deposit("ann", 5);
+    let (path, _service) = old.archive("");
+
+    new.run("entities close");
+    let report = new.run(&format!("restore {path}"));
+    assert!(report.contains("refuse calls until 'entities open'"), "{report}");
+
+    new.run("entities open");
+    assert_eq!(new.balance("ann"), "5");
+}
+
+#[test]
 fn an_old_closing_does_not_count() {
     let [old, new] = [8, 8].map(Site::new);
     let (path, service) = old.archive("");

@@ -363,10 +363,9 @@ pub(crate) async fn restore(
         return write_line(output, &json_line(&json!(restored)));
     }
 
-    restored
-        .at
-        .iter()
-        .try_for_each(|at| write_line(output, &format!("the entities serve, as they were at {at}")))?;
+    if let Some(at) = &restored.at {
+        write_line(output, &standby::describe_outcome(at, restored.is_closed))?;
+    }
     let items = counted(restored.items as usize, "item", "items");
     let entries = counted(restored.metadata_entries, "entry", "entries");
     write_line(

@@ -365,6 +365,7 @@ async fn restore(
 ) -> Result<Json<Value>, Problem> {
     let order = changes::needed(&state, &request, payload, r#"{"step": "begin", "backup": "ID"}"#).await?;
     let caller = consensus(&state)?.local.caller.clone();
+    let finishes = matches!(order, RestoreOrder::Finish(_));
     let done = match order {
         RestoreOrder::Check(_id) => caller.require_upgrade("the entities of this backup"),
         RestoreOrder::Follow(_id) => caller.require_archive(),
@@ -376,6 +377,12 @@ async fn restore(
         that no client has written to, or name the other modules with --only";
     match done {
         Err(EntityError::Conflict) => Err(Problem::conflict("has-entities", why)),
+        // A restore does not undo `entities close`, so the command must not report that the entities serve.
+        Ok(()) if finishes => {
+            let lags = caller.ask::<Lags>(0, ArchiveTask::Lags.into_task());
+            let lags = tokio::time::timeout(LAGS_WITHIN, lags).await.ok().and_then(Result::ok);
+            Ok(Json(json!({ "closed": lags.map(|lags| lags.closed) })))
+        }
         done => Ok(done.map(|()| Json(json!({})))?),
     }
 }

@@ -35,6 +35,9 @@ pub(super) struct Restored {
     /// The time of the entities, if they are from an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) at: Option<String>,
+    /// Whether `entities close` keeps the restored entities from serving.
+    #[serde(skip)]
+    pub(super) is_closed: bool,
     pub(super) items: u64,
     pub(super) metadata_entries: usize,
     missing_replicas: BTreeSet<String>,
@@ -189,6 +192,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     send_entries(client, &changes).await?;
     let mut restored = Restored {
+        is_closed: false,
         number: manifest.number,
         at: None,
         items: 0,
@@ -222,6 +226,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     if let Some((mut standby, point)) = standby {
         restored.at = Some(time(standby.finish(Some(point)).await?));
         restored.items += standby.items;
+        restored.is_closed = standby.is_closed;
     }
     Ok(restored)
 }

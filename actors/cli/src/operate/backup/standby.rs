@@ -50,6 +50,8 @@ pub(super) struct Standby<'a> {
     batch: Vec<u8>,
     applied: Applied,
     is_sealed: bool,
+    /// Whether the cluster still refuses calls after [`Self::finish`], because an operator has closed it.
+    pub(super) is_closed: bool,
     /// The rows that this command has sent.
     pub(super) items: u64,
     progress: Progress,
@@ -116,6 +118,7 @@ impl<'a> Standby<'a> {
             batch: Vec::new(),
             applied,
             is_sealed,
+            is_closed: false,
             items: 0,
             progress: Progress::new(),
         })
@@ -264,7 +267,11 @@ impl<'a> Standby<'a> {
         if !std::mem::replace(&mut self.is_sealed, true) {
             self.note().await?;
         }
-        self.post("", json!({ "step": "finish", "backup": self.id })).await?;
+
+        let finish = json!({ "step": "finish", "backup": self.id });
+        let answer = self.nodes.post(&self.route, JSON, finish.to_string().into()).await?;
+        self.is_closed =
+            serde_json::from_slice::<Value>(&answer).is_ok_and(|answer| answer["closed"] == true);
         Ok(self.applied.at_ms)
     }
 
@@ -313,6 +320,15 @@ async fn newest(arguments: &RestoreArguments) -> Result<(Archive, Point), CliErr
     last.map_or_else(|| archive.point(arguments.at), Ok).map(|point| (archive, point))
 }
 
+/// Says whether the entities serve after a restore to the time `at`.
+pub(super) fn describe_outcome(at: &str, is_closed: bool) -> String {
+    if is_closed {
+        format!("the entities are as they were at {at}, but refuse calls until 'entities open'")
+    } else {
+        format!("the entities serve, as they were at {at}")
+    }
+}
+
 /// `restore` with `--follow`, `--finish` or both.
 pub(super) async fn run(
     nodes: &Nodes,
@@ -323,6 +339,12 @@ pub(super) async fn run(
     let mut standby = Standby::claim(nodes, &directory, archive, &point, true).await?;
 
     let was_sealed = standby.is_sealed;
+    if was_sealed && !arguments.finish {
+        return Err(CliError::Failed(
+"this cluster has been promoted, and follows the archive no longer. If that was interrupted, run --finish \
+             again. A new standby needs empty data directories".to_owned()));
+    }
+
     let polls = match arguments.at {
         Some(_) => 0,
         None if arguments.follow => usize::MAX,
@@ -344,9 +366,10 @@ pub(super) async fn run(
     } else {
         "any later calls are lost; keep the source from serving"
     };
+    let outcome = describe_outcome(&at, standby.is_closed);
     drop(standby);
     match arguments.node.json {
         true => write_line(output, &json_line(&json!({ "at": at, "source_closed": is_whole }))),
-        false => write_line(output, &format!("the entities serve, as they were at {at}; {loss}")),
+        false => write_line(output, &format!("{outcome}; {loss}")),
     }
 }
