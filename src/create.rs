@@ -48,6 +48,12 @@ fn main() {
 "#;
 const WEB_DEPENDENCY: &str =
     r#"schemars = { version = "1", default-features = false, features = ["std", "derive"] }"#;
+/// How the `main` of an example begins, and that of a project. Entities state the name and version by themselves.
+const EXAMPLE_MAIN: &str = "ringwork::program::run(Modules::default()";
+const PROJECT_MAIN: &str = concat!(
+    r#"let modules = Modules::default().program(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));"#,
+    "\n    ringwork::program::run(modules"
+);
 /// The end of each project's Cargo.toml.
 const PROFILES: &str = include_str!("create/profiles.toml");
 const ENTITY_PROFILES: &str = include_str!("create/entity_profiles.toml");
@@ -270,7 +276,10 @@ fn renamed((code, example): (&str, &str), name: &str, page: &str) -> String {
         |before: &str, after: &str| (format!("{before}{example}{after}"), format!("{before}{name}{after}"));
     let (service, own_service) = quoted("str = \"", "\"");
     let (route, own_route) = quoted("\"/", "/");
-    head + &code.replace(&service, &own_service).replace(&route, &own_route)
+    head + &code
+        .replace(&service, &own_service)
+        .replace(&route, &own_route)
+        .replace(EXAMPLE_MAIN, PROJECT_MAIN)
 }
 
 fn manifest(name: &str, ringwork: &Path) -> String {
@@ -319,6 +328,11 @@ mod tests {
         assert!(code.contains("entity(\"shop\")") && code.ends_with("#[cfg(test)]\nmod tests;\n"));
         assert!(entity_manifest("shop", Path::new("/a")).parse::<toml::Table>().is_ok());
         assert!(manifest("shop", Path::new("/a \"b")).parse::<toml::Table>().is_ok());
+    }
+
+    #[test]
+    fn a_project_without_entities_states_its_version() {
+        assert!(module("shop").contains(PROJECT_MAIN) && actor_module("shop").contains(PROJECT_MAIN));
     }
 
     #[test]

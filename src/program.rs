@@ -3,6 +3,7 @@
 use crate::bench::{self, Monotonic};
 use crate::reference::{self, Page};
 use crate::{create, services};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_node::command::client::CliError;
 use ringwork_node::modules::Modules;
 use ringwork_node::program;
@@ -32,7 +33,13 @@ pub fn run(modules: Modules) -> ExitCode {
 }
 
 fn command_line() -> clap::Command {
-    program::command_line(&built_in()).version(env!("CARGO_PKG_VERSION")).about(ABOUT).after_help(FIRST_STEPS)
+    let commands = program::command_line(&built_in());
+    // The completions and man pages of a user's program must not describe it as ringwork.
+    if PROGRAM.is_set() {
+        return commands.about("A node with modules of its own");
+    }
+
+    commands.version(env!("CARGO_PKG_VERSION")).about(ABOUT).after_help(FIRST_STEPS)
 }
 
 fn built_in() -> Modules {
@@ -70,7 +77,7 @@ struct CompletionsArguments {
 
 async fn print_completions(arguments: CompletionsArguments) -> Result<(), CliError> {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut command_line(), "ringwork", &mut script);
+    clap_complete::generate(arguments.shell, &mut command_line(), PROGRAM.as_str(), &mut script);
     stdout().write_all(&script).map_err(CliError::writing)
 }
 

@@ -14,6 +14,7 @@ mod collections;
 mod jobs;
 mod nodes;
 mod probe;
+mod program_version;
 mod quarantine;
 mod reference;
 #[allow(dead_code)] // its `main`

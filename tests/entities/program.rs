@@ -1,7 +1,8 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop` or `present-shop`.
+//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop` or `present-shop`. `LEDGER_RELEASE` is the
+//! version that the program states.
 
 mod club;
 mod echo;
@@ -151,6 +152,10 @@ fn main() -> std::process::ExitCode {
     let modules = Modules::default().entity::<probe::Probe>().shared(move || plant(bug));
     let modules = modules
         .effect(async |probe::Ring(token), _| if token == 13 { Err("unlucky".to_owned()) } else { Ok(()) });
+    let modules = match std::env::var("LEDGER_RELEASE") {
+        Ok(release) => modules.program("ledger", &release),
+        Err(_) => modules,
+    };
 
     ringwork::program::run(match std::env::var("LEDGER_VERSION").as_deref() {
         Ok("newer") => modules.entity::<Newer>(),

@@ -114,6 +114,11 @@ fn cache_modules() -> Modules {
     })
 }
 
+fn versioned_modules() -> Modules {
+    let modules = Modules::default().program(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));
+    modules.items::<Notes>(routes)
+}
+
 fn main() -> std::process::ExitCode {
     let modules = ringwork_chat_service::register().items::<Notes>(routes);
     ringwork_node::program::run(modules)

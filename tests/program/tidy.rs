@@ -251,6 +251,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "limits",
             "mutant",
             "knobs",
+            "advice",
             "draw",
             "latency",
             "clock",
@@ -286,7 +287,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
     ),
     ("actors/http/src", &["percent", "visitors", "security", "front", "compat"]),
     ("actors/server/src", &["settings", "logging", "command", "modules", "operate", "server"]),
-    ("actors/cli/src", &["operate", "start", "config", "dev", "program"]),
+    ("actors/cli/src", &["operate", "start", "config", "dev", "help", "program"]),
     (
         "actors/entity/src",
         &[

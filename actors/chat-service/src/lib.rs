@@ -14,6 +14,7 @@ pub use ringwork_node::compat::ChatState;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::front::{Problem, event_stream, input, only_get, only_post};
 use ringwork_server::command::client::CliError;
 use ringwork_server::declare;
@@ -36,8 +37,8 @@ declare!(Examples {
     },
     for_cluster: |one, other| {
         vec![
-            format!("ringwork chat send ann hello --node {one}"),
-            format!("ringwork chat get ann --node {other}"),
+            format!("{PROGRAM} chat send ann hello --node {one}"),
+            format!("{PROGRAM} chat get ann --node {other}"),
         ]
     },
 });

@@ -4,6 +4,7 @@
 //! this process exits.
 
 use crate::operate::certificate::{NodeHosts, Store};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, NodeClient, write_line};
 use ringwork_server::command::table::{counted, in_words};
 use ringwork_server::modules::{DevPort, HasSockets};
@@ -131,7 +132,7 @@ fn refuse_taken_ports(nodes: &[DevNode]) -> Result<(), CliError> {
                 let (name, port) = (&node.name, address.port());
                 return Err(CliError::Failed(format!(
                     "port {port}, for {what} of {name}, is not available: {error}. Is another \
-                     `ringwork dev` running? Stop it, or choose other ports with --base-port"
+                     `{PROGRAM} dev` running? Stop it, or choose other ports with --base-port"
                 )));
             }
         }
@@ -360,9 +361,9 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
             .iter()
             .try_for_each(|one| line(&format!("  {one}")))?;
     }
-    line(&format!("  ringwork cluster status --node {}", first.url()))?;
+    line(&format!("  {PROGRAM} cluster status --node {}", first.url()))?;
     if last.site > 0 {
-        line(&format!("  ringwork replication status --node {}", first.url()))?;
+        line(&format!("  {PROGRAM} replication status --node {}", first.url()))?;
         line("the nodes n1, … and s1, … are two clusters, which send each other their data")?;
     }
 

@@ -5,6 +5,7 @@
 
 pub mod config;
 pub mod dev;
+mod help;
 pub mod operate;
 pub mod program;
 pub mod start;

@@ -8,6 +8,7 @@ pub(crate) mod doctor;
 pub mod handoff;
 pub(crate) mod loss;
 pub(crate) mod outbox;
+mod programs;
 pub(crate) mod quarantine;
 pub mod repair;
 pub(crate) mod replication;

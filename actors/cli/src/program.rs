@@ -2,6 +2,7 @@
 
 use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::dev::{self, DevArguments};
+use crate::help::Renaming;
 use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, ClusterArguments};
@@ -17,7 +18,8 @@ use crate::operate::setting::{self, GetArguments, SetArguments, UnsetArguments};
 use crate::operate::status::{self, StatusArguments, WaitCommand};
 use crate::operate::user::{self, UserArguments};
 use crate::start::{self, Program, SettingsArguments, StartArguments};
-use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, conclude, conclude_in_json};
 use ringwork_server::command::source::refuse_url;
 use ringwork_server::modules::{CommandHelp, Modules, OwnCommand, ShownInHelp};
@@ -118,15 +120,28 @@ enum Command {
 
 /// The `main` of a program that is a node with `modules`. Without a command it starts, with the flags of
 /// `ringwork start`. It has the commands for operators, such as `status`, and `dev` runs a cluster of it on this
-/// machine.
-pub fn run(modules: Modules) -> ExitCode {
+/// machine. [`Modules::program`] states its name and version.
+pub fn run(mut modules: Modules) -> ExitCode {
+    let identity = match modules.identify() {
+        Ok(identity) => identity,
+        Err(why) => return ExitCode::from(report(Err(CliError::Failed(why)), false)),
+    };
+    PROGRAM.set(&identity.name);
+
+    // Clap takes only a static text as the version.
+    let version: &'static str = identity.versions(env!("CARGO_PKG_VERSION")).leak();
+    let program = command_line(&modules).version(version);
+
     let first =
         std::env::args_os().nth(1).map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     if first.is_empty() || first.starts_with('-') && !["-h", "--help"].contains(&first.as_str()) {
-        return carry_out(Command::Start(Program::parse().start), modules, false);
+        let flags = Program::command().name(PROGRAM.as_str()).version(version);
+        let matches = Renaming::new(PROGRAM.as_str(), &program).apply(flags).get_matches();
+        let parsed = Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        return carry_out(Command::Start(parsed.start), modules, false);
     }
 
-    let program = command_line(&modules)
+    let program = program
         .about("A node with modules of its own. Without a command it starts, with the flags of 'start'.")
         .after_help("A cluster of three on this machine: dev");
     run_command(program, modules)
@@ -135,15 +150,17 @@ pub fn run(modules: Modules) -> ExitCode {
 /// The commands of a node and of its modules.
 #[doc(hidden)]
 pub fn command_line(modules: &Modules) -> clap::Command {
-    let program = Command::augment_subcommands(clap::Command::new("ringwork"));
+    let program = Command::augment_subcommands(clap::Command::new(PROGRAM.as_str()));
     let program = WATCHED.into_iter().fold(program, |program, path| changed(program, path, &with_watch));
     let program = BTreeSet::from_iter(inventory::iter::<CommandHelp>).into_iter().fold(program, with_help);
     let program = program.subcommands(modules.commands());
-    inventory::iter::<ShownInHelp>
+    let program = inventory::iter::<ShownInHelp>
         .into_iter()
         .fold(program, with_shown)
         .subcommand_required(true)
-        .arg_required_else_help(true)
+        .arg_required_else_help(true);
+
+    if PROGRAM.is_set() { Renaming::new(PROGRAM.as_str(), &program).apply(program) } else { program }
 }
 
 /// Changes the subcommand at `path`.

@@ -105,7 +105,6 @@ impl SettingsArguments {
 
 /// A node with custom modules. It takes the same flags as `ringwork start`.
 #[derive(Parser)]
-#[command(name = "ringwork", version)]
 pub(crate) struct Program {
     #[command(flatten)]
     pub(crate) start: StartArguments,

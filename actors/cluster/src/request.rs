@@ -41,6 +41,7 @@ use local_read::LocalRead;
 use read::ReadGather;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::internal::losses::ranges_of;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
@@ -255,9 +256,10 @@ impl<V: Vnode> Service<V> {
     fn not_serving(&self) -> Option<Refusal> {
         let node = &self.0.node;
         if node.is_outside() {
-            let why =
-                "this node waits to be taken into a cluster; 'ringwork cluster status' says how far it is";
-            return Some(Refusal::Unavailable(why.to_owned()));
+            let why = format!(
+                "this node waits to be taken into a cluster; '{PROGRAM} cluster status' says how far it is"
+            );
+            return Some(Refusal::Unavailable(why));
         }
         node.is_stopping().then_some(Refusal::Stopping)
     }

@@ -5,6 +5,10 @@
 pub use crate::draw::Draw;
 pub use crate::replication::job_owner::JobOwner;
 
+pub mod advice {
+    pub use crate::advice::*;
+}
+
 pub mod copies {
     pub use crate::routing::copies::*;
 }

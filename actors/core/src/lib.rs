@@ -8,7 +8,7 @@
 //! | folder | about |
 //! |---|---|
 //! | [`ids`], [`ring`], `placement` | which node should hold which key; they are the crate `ringwork-ring` |
-//! | `limits`, `latency`, [`clock`] | values that everything uses |
+//! | `advice`, `limits`, `latency`, [`clock`] | values that everything uses |
 //! | [`wire`] | binary formats: codec, frames, handshake |
 //! | [`module`] | the interface for modules; [`prelude`] has all of it in one import |
 //! | `gossip` | failure detection, and how the state spreads |
@@ -26,6 +26,7 @@
 // So that derived items find the crate by its name in here, too.
 extern crate self as ringwork_core;
 
+mod advice;
 pub mod clock;
 #[doc(hidden)]
 pub mod cluster;

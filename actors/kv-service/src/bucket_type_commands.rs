@@ -2,6 +2,7 @@
 //! activated. The node validates the types.
 
 use awc::http::Method;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, write_line,
 };
@@ -225,7 +226,7 @@ async fn activated(client: &NodeClient, path: &str, within: Duration) -> Result<
         let waited = within.as_secs();
         Err(CliError::Failed(format!(
             "waited {waited} s for every member to have the type, and the last answer was: {awaited}; find \
-             the missing member with `ringwork cluster status`, then run `ringwork bucket-type activate`"
+             the missing member with `{PROGRAM} cluster status`, then run `{PROGRAM} bucket-type activate`"
         )))
     })
 }

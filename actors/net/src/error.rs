@@ -1,6 +1,7 @@
 //! Errors between nodes, with texts that say what to do. Callers rely on one distinction: after a [`SendError`] nothing
 //! was sent, after a [`LinkError`] the request may have been done.
 
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::handshake::Refused;
 use std::io;
@@ -86,7 +87,7 @@ pub enum DialError {
         within_ms: u64,
     },
     /// One of the two nodes did not accept the other's certificate, or has none.
-    #[error("no encrypted connection to {address}: {why}; 'ringwork cert show' explains certificates")]
+    #[error("no encrypted connection to {address}: {why}; '{PROGRAM} cert show' explains certificates")]
     Insecure {
         /// The address.
         address: String,

@@ -3,6 +3,7 @@
 
 use super::certificates::{Certificates, Holder};
 use super::tls::{self, Secured};
+use ringwork_core::internal::advice::PROGRAM;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -166,7 +167,7 @@ pub(super) async fn connect(transport: &Transport, address: &str) -> io::Result<
 
 fn no_certificate(certificates: &Certificates) -> io::Error {
     let directory = certificates.directory().display();
-    let why = format!("this node has no certificate in {directory}; create one with 'ringwork cert'");
+    let why = format!("this node has no certificate in {directory}; create one with '{PROGRAM} cert'");
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 

@@ -3,6 +3,7 @@
 
 use super::certificates::{Certificates, NODE_HOST, OwnCertificate, Role};
 use super::revocation::Shown;
+use ringwork_core::internal::advice::PROGRAM;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -154,7 +155,7 @@ impl Secured {
         if certificates.is_revoked(&self.peer) {
             let name = &self.peer.details.holder.name;
             return Err(refused(format!(
-                "the certificate of node {name} is revoked; create a new one with 'ringwork cert create'"
+                "the certificate of node {name} is revoked; create a new one with '{PROGRAM} cert create'"
             )));
         }
         self.watched = Some((certificates.clone(), version));

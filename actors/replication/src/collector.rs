@@ -7,6 +7,7 @@ use super::status::Awaited;
 use super::{Outcome, Replication, expiry_of, refused};
 use ringwork_core::ids::{ClusterId, Partition};
 use ringwork_core::internal::JobOwner;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::{FeedId, Link, LinkedModule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +80,7 @@ impl Replication {
     ) -> Outcome<()> {
         if link.is_paused {
             return Err(refused(format!(
-                "the link {name} is paused; run 'ringwork replication resume {name}'"
+                "the link {name} is paused; run '{PROGRAM} replication resume {name}'"
             )));
         }
         if self.is_expired(linked, self.service(module).map_err(refused)?.facts()) {

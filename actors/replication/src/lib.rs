@@ -65,6 +65,7 @@ use ringwork_cluster::partition::linked::{LinkedService, ModuleFacts};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::ClusterId;
 use ringwork_core::internal::JobOwner;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::replication::directory::{Directory, Endpoint, Link, LinkedModule};
 use ringwork_platform::post::Later;
 use ringwork_platform::time::Moment;
@@ -156,7 +157,7 @@ fn unknown_link(name: &str) -> AdministrationRefusal {
     let name: String = name.chars().take(80).collect();
     AdministrationRefusal::new(
         "unknown-link",
-        format!("there is no link {name:?}; see 'ringwork replication status'"),
+        format!("there is no link {name:?}; see '{PROGRAM} replication status'"),
     )
 }
 

@@ -10,6 +10,7 @@ use ringwork_cluster::partition::items::read_partition;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::JobOwner;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::replication::directory::FeedId;
 use ringwork_core::wire::blob::Blob;
@@ -203,7 +204,7 @@ impl Replication {
         let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
         let ask = async |member| match view.availability(member) {
             Availability::Down => Err(format!(
-                "node {} is down; start it, or mark it with 'ringwork cluster down'",
+                "node {} is down; start it, or mark it with '{PROGRAM} cluster down'",
                 view.name(member)
             )),
             _ => self.ask(member, question).await,

@@ -12,6 +12,7 @@ use super::{Outcome, Replication, refused};
 use futures_util::future::join_all;
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_core::ids::ClusterId;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::features::LINK_CHECKS;
 use ringwork_core::replication::directory::{Directory, Link, LinkedModule};
 use std::sync::Arc;
@@ -238,7 +239,7 @@ impl Replication {
             {
                 return Err(format!(
                     "{} comes from the cluster {}, and no link leads back. Run the command there. If this cluster has \
-                     taken over, run 'ringwork replication take-jobs --force' here first",
+                     taken over, run '{PROGRAM} replication take-jobs --force' here first",
                     source.1, source.0
                 ));
             }

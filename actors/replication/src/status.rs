@@ -6,6 +6,7 @@ use super::progress::{FeedReport, Report};
 use super::{LinkKind, Replication};
 use futures_util::future::{join, join_all};
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::replication::directory::{Directory, Link, LinkedModule};
 use ringwork_platform::metrics::Metrics;
 use schemars::JsonSchema;
@@ -235,7 +236,7 @@ impl Replication {
                 ),
             };
             all.push(format!(
-                "this cluster has started on older data, and {what}. {remedy}; or leave it so with 'ringwork \
+                "this cluster has started on older data, and {what}. {remedy}; or leave it so with '{PROGRAM} \
                  replication resume {name} --accept-old-data'"
             ));
         }

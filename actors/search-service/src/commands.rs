@@ -6,6 +6,7 @@ pub(crate) mod files;
 
 use super::schema_text::{UPLOAD_BYTES_MAX, with_files};
 use awc::http::Method;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
@@ -270,7 +271,11 @@ async fn indexes(command: IndexCommand, output: &mut dyn Write) -> Result<(), Cl
             if node.json {
                 return write_line(output, &json_line(&json!({ "index": index, "ready": is_ready })));
             }
-            let rest = if is_ready { "" } else { "; some nodes still prepare it: 'ringwork search status'" };
+            let rest = if is_ready {
+                String::new()
+            } else {
+                format!("; some nodes still prepare it: '{PROGRAM} search status'")
+            };
             write_line(output, &format!("index {} is created{rest}", printable(&index)))
         }
         IndexCommand::List(node) => {

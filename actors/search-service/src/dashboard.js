@@ -28,7 +28,7 @@ async function openSearch() {
   show("#indexes", ...indexes.map(({ name }) => new Option(name)));
   field("find", "index").value ||= indexes[0]?.name ?? "";
   if (field("find", "index").value) return search();
-  show("#results", make("p", "faint", "Type the name of an index. To create one: ringwork search index create NAME"));
+  show("#results", make("p", "faint", `Type the name of an index. To create one: ${PROGRAM} search index create NAME`));
 }
 
 onSubmit("find", "#search-error", () => search());

@@ -9,6 +9,7 @@ use ringwork_cluster::context::losses;
 use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::wire::Wire;
 use ringwork_platform::telemetry::Counter;
 use ringwork_platform::time::Moment;
@@ -381,9 +382,11 @@ impl NodeSearch {
 }
 
 fn not_ready() -> SearchFailure {
-    let why = "no node can search all documents now: a node has just started or joined, or the index is being built; \
-               'ringwork search status' shows how far it is";
-    SearchFailure::Unavailable(why.to_owned())
+    let why = format!(
+        "no node can search all documents now: a node has just started or joined, or the index is being built; \
+         '{PROGRAM} search status' shows how far it is"
+    );
+    SearchFailure::Unavailable(why)
 }
 
 /// What nodes of earlier releases can do of the details: mark words in one way. They send all fields, no unused

@@ -35,6 +35,7 @@ use output::{Entries, Output, entries};
 use parameters::Parameters;
 use render::{Format, PairsAs};
 use request::SolrRequest;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::request::SearchFailure;
@@ -72,7 +73,7 @@ pub(super) fn directory_problem(error: &DirectoryError) -> Problem {
         DirectoryError::UnknownIndex(name) => Problem::not_found(
             "unknown-index",
             format!(
-                "{why}; create it with PUT /search/index/{name} or 'ringwork search index create {name}'"
+                "{why}; create it with PUT /search/index/{name} or '{PROGRAM} search index create {name}'"
             ),
         ),
         DirectoryError::UnknownSchema(_) => Problem::not_found("unknown-schema", why),

@@ -2,6 +2,7 @@
 //! Built-in and custom modules use the same interface.
 
 mod declarations;
+mod identity;
 mod open;
 
 use crate::command::client::CliError;
@@ -30,6 +31,8 @@ use std::sync::Arc;
 
 #[doc(hidden)]
 pub use declarations::{CommandHelp, DashboardView, HasSockets, ShownInHelp};
+#[doc(hidden)]
+pub use identity::{DeclaringCrate, ProgramIdentity};
 pub use ringwork_cluster::actor::{ActorAt, ActorFactory};
 pub use ringwork_cluster::request::Service;
 pub use ringwork_cluster::request::{At, CallError, Claimed, Following, FollowingAll};
@@ -279,6 +282,8 @@ pub struct Modules {
     /// Names of the sections with settings of these modules.
     sections: Vec<&'static str>,
     commands: Vec<OwnCommand>,
+    /// `None` in the program `ringwork`, and in an embedded node that states none.
+    identity: Option<ProgramIdentity>,
 }
 
 /// Builds a module from the node's settings.
@@ -458,6 +463,7 @@ impl Modules {
         self.open.extend(others.open);
         self.modules.extend(others.modules);
         self.sections.extend(others.sections);
+        self.identity = self.identity.or(others.identity);
         for other in others.commands {
             if !self.has_command(other.command.get_name()) {
                 self.commands.push(other);
@@ -498,6 +504,11 @@ impl Modules {
         settings: &Settings,
     ) -> Result<(NodeBuilder, Hosted), String> {
         let mut hosted = Vec::new();
+        if let Some(identity) = self.identity.clone() {
+            identity.check()?;
+            hosted.push(Module::without_vnodes().state(move |_| Some(identity)).rest);
+        }
+
         for Module { host, rest } in self.made(settings)? {
             if let Some(metric) = rest.metrics.iter().find(|metric| !metric.has_valid_name()) {
                 return Err(format!(

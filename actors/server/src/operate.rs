@@ -11,6 +11,7 @@ pub mod history;
 pub(crate) mod metrics;
 mod outbox;
 pub mod overview;
+pub mod programs;
 pub mod quarantine;
 pub mod replication;
 pub mod safety;
@@ -28,6 +29,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get("/metrics", web::get().to(metrics::answer)))
         .service(only_get("/admin/status", web::get().to(health::status)))
         .service(only_get("/admin/overview", web::get().to(overview::answer)))
+        .service(only_get(programs::PROGRAMS, web::get().to(programs::answer)))
         .service(only_get("/admin/history", web::get().to(history::answer)))
         .service(only_get("/openapi.json", web::get().to(ringwork_http::front::openapi::answer)))
         .configure(backup::routes::routes)

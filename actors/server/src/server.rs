@@ -18,6 +18,7 @@ use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriori
 use ringwork_cluster::context::repair_monitor::RepairSettings;
 use ringwork_cluster::context::run_time_settings::RunTimeSetting;
 use ringwork_core::cluster::metadata::Family;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::store::Store;
 use ringwork_core::ring::{RingSize, RingSizeError};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
@@ -91,7 +92,7 @@ pub enum ServeError {
     /// Security is required, but this directory has no certificate.
     #[error(
         "security.required is true, and there is no certificate in {}: copy this node's files from \
-         'ringwork cert create' there", .0.display()
+         '{PROGRAM} cert create' there", .0.display()
     )]
     Open(PathBuf),
     /// A custom module cannot be set up, for example because of invalid settings.

@@ -1,5 +1,6 @@
 //! Why a node does not start: one message for each reason, with a way out. The start decides which reason applies.
 
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::{BOOTS_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_core::module::store::StoreError;
 use ringwork_core::ring::RingSize;
@@ -45,7 +46,7 @@ pub enum StartError {
     /// A rebuild without an identity file.
     #[error(
         "{} has no identity to rebuild: put the file 'identity' of the node there whose data is lost; without it the \
-         node cannot come back as itself: start a new one and run 'ringwork cluster force-replace OLD NEW'",
+         node cannot come back as itself: start a new one and run '{PROGRAM} cluster force-replace OLD NEW'",
         .0.display()
     )]
     NoIdentity(PathBuf),

@@ -5,6 +5,7 @@ use super::DevNode;
 use crate::operate::cluster::{ANSWER_TIMEOUT, understood};
 use awc::http::Method;
 use ringwork_cluster::cluster::administration::{ClusterStatus, StagedChange};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::CliError;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -112,8 +113,8 @@ async fn join(
             Step::Done => return Ok(absent(&cluster, nodes)),
             Step::Foreign => {
                 return Ok(Some(format!(
-                    "not all nodes are members, and other changes are staged: look at them with `ringwork cluster plan \
-                     --node {0}`, then commit or clear them",
+                    "not all nodes are members, and other changes are staged: look at them with `{PROGRAM} cluster \
+                     plan --node {0}`, then commit or clear them",
                     first.url()
                 )));
             }

@@ -1,7 +1,9 @@
 //! `ringwork cluster`: stages, plans and commits cluster changes, and lists the members. Each command sends its request
 //! to one node, which may forward it, then prints the result and suggests the next command.
 
+use super::programs;
 use ringwork_cluster::cluster::administration::{ClusterStatus, PlanStatus, StagedChange};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     CliError, DEFAULT_NODE_URL, NodeArguments, NodeClient, explanation, json_line, write_line,
 };
@@ -17,7 +19,7 @@ mod plan;
 mod tests;
 mod violations;
 
-pub(crate) use members::{availability, claimant, members_table, obstacles, ring_line};
+pub(crate) use members::{availability, claimant, members_table, named, obstacles, ring_line};
 pub(crate) use violations::{Alike, violations};
 
 /// Timeout for a request that involves the claimant. It exceeds the node's own deadlines.
@@ -294,13 +296,13 @@ pub(crate) fn understood<T: DeserializeOwned>(answer: &Value, url: &str) -> Resu
     })
 }
 
-/// Formats a suggested next command for the same node.
+/// Formats a suggested next command for the same node. `command` is what follows the name of the program.
 pub(crate) fn next_command(command: &str, node: &NodeArguments) -> String {
     let url = node.node.trim_end_matches('/');
     if url == DEFAULT_NODE_URL {
-        command.to_owned()
+        format!("{PROGRAM} {command}")
     } else {
-        format!("{command} --node {}", explanation(url))
+        format!("{PROGRAM} {command} --node {}", explanation(url))
     }
 }
 
@@ -319,12 +321,12 @@ async fn stage(
     write_staged(&staged, output)?;
     if verb == "join" {
         // The joining node is not a member yet, so the next command must go to another node.
-        return write_line(output, "see what a commit would do, at any member: ringwork cluster plan");
+        return write_line(
+            output,
+            &format!("see what a commit would do, at any member: {PROGRAM} cluster plan"),
+        );
     }
-    write_line(
-        output,
-        &format!("see what a commit would do: {}", next_command("ringwork cluster plan", node)),
-    )
+    write_line(output, &format!("see what a commit would do: {}", next_command("cluster plan", node)))
 }
 
 async fn stage_pair(verb: &str, pair: PairArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -380,11 +382,8 @@ async fn make_plan(node: &NodeArguments, output: &mut dyn Write) -> Result<(), C
     plan::write(&plan, output)?;
     write_line(output, "")?;
     write_line(output, "nothing is done yet")?;
-    write_line(
-        output,
-        &format!("apply this plan:        {}", next_command("ringwork cluster commit", node)),
-    )?;
-    write_line(output, &format!("discard staged changes: {}", next_command("ringwork cluster clear", node)))
+    write_line(output, &format!("apply this plan:        {}", next_command("cluster commit", node)))?;
+    write_line(output, &format!("discard staged changes: {}", next_command("cluster clear", node)))
 }
 
 async fn commit(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -399,26 +398,30 @@ async fn commit(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
         moving => format!("{} now on the way", counted(moving, "partition is", "partitions are")),
     };
     write_line(output, &format!("committed, epoch {}: {what}", plan.epoch))?;
-    let wait = next_command("ringwork wait settled", node);
+    let wait = next_command("wait settled", node);
     write_line(output, &format!("wait until the cluster has settled: {wait}"))
 }
 
 async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let client = client(node)?;
-    let answer = client.get("/admin/members").await?;
+    let mut answer = client.get("/admin/members").await?;
+    programs::add_to(&mut answer, &client).await;
     if node.json {
         return write_line(output, &json_line(&answer));
     }
+
     let cluster: ClusterStatus = understood(&answer, client.url())?;
     members_table(&cluster.members).write(output)?;
     write_line(output, "")?;
     for (name, value) in members::cluster_lines(&cluster) {
         write_line(output, &format!("{name:<9}  {}", explanation(&value)))?;
     }
+    programs::write(&answer, output)?;
+
     if !cluster.staged.is_empty() {
         write_line(output, "")?;
         write_staged(&cluster.staged, output)?;
-        let plan = next_command("ringwork cluster plan", node);
+        let plan = next_command("cluster plan", node);
         write_line(output, &format!("see what a commit would do: {plan}"))?;
     }
     Ok(())

@@ -2,10 +2,12 @@
 //! do about each finding.
 
 use super::cluster::understood;
+use super::programs::unfinished_deploy;
 use super::status::safety_of;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
 use ringwork_cluster::operator::safety::{Difference, Safety, loss_text};
 use ringwork_cluster::outbox::failing::FailingJobs;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::scale;
 use ringwork_server::settings::shared::SharedValue;
 
@@ -61,7 +63,7 @@ struct Finding {
     /// `problem` or `warning`.
     severity: &'static str,
     found: String,
-    advice: &'static str,
+    advice: String,
 }
 
 #[derive(Default)]
@@ -73,7 +75,7 @@ impl Findings {
             check,
             severity: if is_problem { "problem" } else { "warning" },
             found,
-            advice,
+            advice: PROGRAM.named_in(advice),
         });
     }
 
@@ -116,7 +118,10 @@ impl Findings {
         }
 
         let versions: BTreeSet<&str> = overview.reports.values().map(|report| &*report.version).collect();
-        if versions.len() > 1 {
+        if let Some(found) = unfinished_deploy(&overview.reports) {
+            let advice = "finish the deploy or roll it back; run 'ringwork wait safe' before each restart";
+            self.add("members", false, found, advice);
+        } else if versions.len() > 1 {
             let found = format!("the members have the versions {}", Vec::from_iter(versions).join(", "));
             self.add("members", false, found, "finish the upgrade");
         }

@@ -3,6 +3,7 @@
 use crate::operate::cluster::{next_command, understood};
 use awc::http::Method;
 use ringwork_cluster::cluster::administration::HandoffStatus;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::{HANDOFF_BYTES_PER_SECOND_MAX, HANDOFF_BYTES_PER_SECOND_MIN, HANDOFF_LIMIT_MAX};
 use ringwork_server::command::client::{CliError, NodeArguments, NodeClient, json_line, write_line};
 use ringwork_server::command::table::{bytes, counted};
@@ -134,7 +135,7 @@ pub struct RepairArguments {
 
 fn limit(text: &str) -> Result<u32, String> {
     match text.parse() {
-        Ok(0) => Err("0 would block all transfers; pause them instead: ringwork handoff pause".to_owned()),
+        Ok(0) => Err(format!("0 would block all transfers; pause them instead: {PROGRAM} handoff pause")),
         Ok(limit) if limit <= HANDOFF_LIMIT_MAX => Ok(limit),
         _ => Err(format!("it takes a whole number from 1 to {HANDOFF_LIMIT_MAX}")),
     }
@@ -163,7 +164,7 @@ pub async fn run(
         }
         HandoffCommand::Limit(arguments) => set_limit(arguments, output).await,
         HandoffCommand::Pause(node) => {
-            let resume = next_command("ringwork handoff resume", &node);
+            let resume = next_command("handoff resume", &node);
             let text = format!("transfers paused: none are started or accepted; resume with: {resume}");
             post("pause", &node, &text, output).await
         }
@@ -270,6 +271,6 @@ async fn repair(arguments: RepairArguments, output: &mut dyn Write) -> Result<()
     let what = counted(repaired.len(), "partition", "partitions");
     let whose = if all { ", all that this node holds" } else { "" };
     write_line(output, &format!("to be repaired: {what}{whose} ({}{rest})", numbers.join(", ")))?;
-    let watch = next_command("ringwork handoff status --watch", &node);
+    let watch = next_command("handoff status --watch", &node);
     write_line(output, &format!("watch the progress: {watch}"))
 }

@@ -5,6 +5,7 @@ mod screen;
 use crate::operate::cluster::understood;
 use awc::http::Method;
 use clap::{Args, Subcommand};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_replication::Copied;
 use ringwork_replication::status::{Awaited, ReplicationStatus};
 use ringwork_server::command::client::{
@@ -254,8 +255,11 @@ async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), Cli
     let modules = status["links"][&link.name]["modules"].as_object().into_iter().flatten();
     let is_paused = modules.clone().any(|(_, its)| its["state"] == "paused");
     let modules = Vec::from_iter(modules.map(|(module, _)| module.as_str())).join(", ");
-    let next =
-        if is_paused { " once it is resumed" } else { "; 'ringwork replication status' shows the progress" };
+    let next = if is_paused {
+        " once it is resumed".to_owned()
+    } else {
+        format!("; '{PROGRAM} replication status' shows the progress")
+    };
     link.report(&status, &format!("sends {modules}{next}"), output)?;
     let warnings = status["links"][&link.name]["warnings"].as_array().into_iter().flatten();
     warn(&link.node, warnings.filter_map(Value::as_str), output)?;
@@ -303,7 +307,7 @@ impl PollArguments {
             Err(_) => {
                 let why = obstacle(&client, &self.link.name)
                     .await
-                    .unwrap_or("see 'ringwork replication status'".into());
+                    .unwrap_or_else(|| format!("see '{PROGRAM} replication status'"));
                 Err(CliError::Failed(format!(
                     "not done within {}; {why}",
                     humantime::format_duration(self.timeout)

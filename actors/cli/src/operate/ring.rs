@@ -2,6 +2,7 @@
 
 use crate::operate::cluster::{self, Alike, claimant, ring_line, violations};
 use ringwork_cluster::cluster::administration::{PartitionStatus, PreflistStatus, RingStatus};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::N_VAL_MAX;
 use ringwork_server::command::client::{
     CliError, NodeArguments, explanation, json_line, query_string, write_line,
@@ -152,7 +153,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
         if more(ring.pending.len()) > 0 {
             write_line(
                 output,
-                &format!("  and {} more; see ringwork ring partitions", more(ring.pending.len())),
+                &format!("  and {} more; see {PROGRAM} ring partitions", more(ring.pending.len())),
             )?;
         }
     }

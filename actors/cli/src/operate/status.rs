@@ -2,9 +2,11 @@
 //! the cluster is settled, or a node may stop. Unknown fields in a node's status are printed like the known ones.
 
 use crate::operate::cluster::{claimant, members_table, obstacles, ring_line, understood};
+use crate::operate::programs;
 use awc::http::Method;
 use ringwork_cluster::cluster::administration::{Availability, MemberStatus};
 use ringwork_cluster::operator::safety::Safety;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, explanation, json_line, printable, write_line,
 };
@@ -18,9 +20,10 @@ use std::time::Duration;
 mod tests;
 
 /// Fields printed first, in this order. The rest follow sorted by name.
-const FIRST: [&str; 10] = [
+const FIRST: [&str; 11] = [
     "node",
     "id",
+    "program",
     "version",
     "pid",
     "ready",
@@ -31,8 +34,8 @@ const FIRST: [&str; 10] = [
     "vnodes_running",
 ];
 /// Fields that the cluster summary covers, and that the generic list omits.
-const CLUSTER_FIELDS: [&str; 7] =
-    ["unsettled_by", "members", "claimant", "ring_ready", "waiting_for", "handoff", "links"];
+const CLUSTER_FIELDS: [&str; 8] =
+    ["unsettled_by", "members", "claimant", "ring_ready", "waiting_for", "handoff", "links", "programs"];
 /// Maximum number of fields printed, whatever the node sends.
 const LINES_MAX: usize = 200;
 /// Maximum depth to which nested objects are flattened.
@@ -151,14 +154,22 @@ impl ClusterPart {
 
 /// Prints a node's view of the cluster and its own status.
 pub async fn status(arguments: StatusArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let answer = arguments.node.client()?.get("/admin/status").await?;
+    let client = arguments.node.client()?;
+    let mut answer = client.get("/admin/status").await?;
+    if answer.get("program").is_some() {
+        programs::add_to(&mut answer, &client).await;
+    }
+
     if arguments.node.json {
         return write_line(output, &json_line(&answer));
     }
-    let mut answer = answer;
+
     // Another release may use a different format. In that case these fields go in the generic list.
     if let Ok(cluster) = ClusterPart::deserialize(&answer) {
         write_cluster(&cluster, output)?;
+        programs::write(&answer, output)?;
+        write_line(output, "")?;
+
         if let Value::Object(fields) = &mut answer {
             CLUSTER_FIELDS.iter().for_each(|name| drop(fields.remove(*name)));
         }
@@ -185,15 +196,15 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
         write_line(output, &format!("unsettled  {}", explanation(&cluster.why_unsettled())))?;
     }
     if let Some(HandoffPart { running_in, running_out, waiting, paused }) = cluster.handoff {
-        let rest = if paused { "; paused, resume with 'ringwork handoff resume'" } else { "" };
+        let rest =
+            if paused { format!("; paused, resume with '{PROGRAM} handoff resume'") } else { String::new() };
         let line = format!("{running_in} in, {running_out} out, {waiting} waiting{rest}");
         write_line(output, &format!("transfers  {line}"))?;
     }
     cluster
         .links
         .iter()
-        .try_for_each(|found| write_line(output, &format!("links      {}", explanation(found))))?;
-    write_line(output, "")
+        .try_for_each(|found| write_line(output, &format!("links      {}", explanation(found))))
 }
 
 /// Blocks until the condition holds or the timeout expires.
@@ -225,7 +236,7 @@ pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> 
             write_line(output, &format!("{} is {}", client.url(), what.name()))?;
             write_line(
                 output,
-                &format!("warning: no answer from {down}. Before you stop a node, use 'ringwork wait safe'"),
+                &format!("warning: no answer from {down}. Before you stop a node, use '{PROGRAM} wait safe'"),
             )
         }
         Err(_) => {
@@ -283,7 +294,7 @@ async fn check_settled(client: &NodeClient) -> Result<Vec<String>, String> {
                 .collect())
         }
         (Some(_), Ok(cluster)) => Err(explanation(&cluster.why_unsettled())),
-        (Some(_), Err(_)) => Err("transfers are pending; `ringwork status` shows the node".to_owned()),
+        (Some(_), Err(_)) => Err(format!("transfers are pending; `{PROGRAM} status` shows the node")),
         (None, _) => {
             Err("its status does not say whether it is settled; is this a ringwork node?".to_owned())
         }

@@ -10,6 +10,7 @@ use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState, Plan};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::wire::codec;
 use ringwork_net::families;
 use ringwork_net::{CallError, Channel, Responder};
@@ -104,7 +105,7 @@ pub(crate) async fn change(
     }
     let gone = || AdministrationRefusal::new("stopping", "the node is shutting down");
     let late = || {
-        let detail = "the change is not on disk yet: it may be done; see 'ringwork cluster status'";
+        let detail = format!("the change is not on disk yet: it may be done; see '{PROGRAM} cluster status'");
         AdministrationRefusal::new("deadline", detail)
     };
     match tokio::time::timeout(CHANGE_WITHIN, changed).await {
@@ -137,7 +138,7 @@ pub(crate) async fn administer(
             "claimant-unreachable",
             format!(
                 "only the claimant {name} may do this, and it cannot be reached ({why}). Start it, or mark it as \
-                 down with 'ringwork cluster down {name}' so that another member acts for the cluster"
+                 down with '{PROGRAM} cluster down {name}' so that another member acts for the cluster"
             ),
         )
     };
@@ -155,7 +156,7 @@ pub(crate) async fn administer(
             return Err(AdministrationRefusal::new(
                 "deadline",
                 format!(
-                    "the claimant {name} was asked and has not answered: it may have been done. See 'ringwork \
+                    "the claimant {name} was asked and has not answered: it may have been done. See '{PROGRAM} \
                      cluster status'"
                 ),
             ));
@@ -236,13 +237,13 @@ async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, co
         Command::ForceReplace(old, new) => {
             let (name, other) = (node.name_of(old), node.name_of(new));
             let instead =
-                format!("let it pass on what it has with 'ringwork cluster replace {name} {other}'");
+                format!("let it pass on what it has with '{PROGRAM} cluster replace {name} {other}'");
             refuse_if_up(node, old, &instead)?;
             change(ring_manager, move |state| state.stage_force_replace(old, new, me)).await
         }
         Command::ForceRemove(member) => {
             let name = node.name_of(member);
-            let instead = format!("let it pass on what it has with 'ringwork cluster leave {name}'");
+            let instead = format!("let it pass on what it has with '{PROGRAM} cluster leave {name}'");
             refuse_if_up(node, member, &instead)?;
             change(ring_manager, move |state| state.stage_force_remove(member, me)).await
         }
@@ -279,7 +280,7 @@ async fn run_plan_command(
         // A member may have come back since its forced removal was staged, with the data that it would lose.
         for (lost, kind) in state.staging().changes.keys().filter(|(_, kind)| kind.is_forced()) {
             let staged = format!(
-                "forget with 'ringwork cluster clear' that '{} {}' is staged",
+                "forget with '{PROGRAM} cluster clear' that '{} {}' is staged",
                 kind.word(),
                 state.name_of(*lost)
             );
@@ -321,7 +322,7 @@ async fn run_plan_command(
                 Some(shown) if shown == plan.digest => Ok(Some(status)),
                 _ => Err(AdministrationRefusal::new(
                     "no-plan",
-                    "no plan was shown for what is staged now: run 'ringwork cluster plan'",
+                    format!("no plan was shown for what is staged now: run '{PROGRAM} cluster plan'"),
                 )),
             };
         }
@@ -333,7 +334,7 @@ async fn run_plan_command(
             let me = &node.name;
             let detail = format!(
                 "{name} is to join and is down as node {me} sees it. Nothing was done: start it and commit again, or \
-                 leave it out with 'ringwork cluster leave {name}' and plan again"
+                 leave it out with '{PROGRAM} cluster leave {name}' and plan again"
             );
             return Err(AdministrationRefusal::new("joiner-is-down", detail));
         }

@@ -9,6 +9,7 @@ use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Plan, Status};
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::losses::Missing;
 use ringwork_core::wire::codec;
@@ -105,7 +106,7 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
         let name = state.name_of(joiner);
         objections.extend(
             of_setup.or_else(|| objection_to_release(node, &record, joiner)).map(|why| {
-                format!("{name} cannot join: {why}. 'ringwork cluster leave {name}' leaves it out")
+                format!("{name} cannot join: {why}. '{PROGRAM} cluster leave {name}' leaves it out")
             }),
         );
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Joiner, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::codec;
@@ -125,7 +126,7 @@ pub(crate) async fn enter(
     };
     if !waits && !may_leave {
         let detail = format!(
-            "this node is a member of a cluster of {} already; 'ringwork cluster leave' and an empty data directory \
+            "this node is a member of a cluster of {} already; '{PROGRAM} cluster leave' and an empty data directory \
              come before another",
             state.members().count()
         );
@@ -139,7 +140,9 @@ pub(crate) async fn enter(
     }
 
     if !waits && node.record().has_losses() {
-        let detail = "this cluster has lost data, which the other one would serve as empty: see 'ringwork accept-loss'";
+        let detail = format!(
+            "this cluster has lost data, which the other one would serve as empty: see '{PROGRAM} accept-loss'"
+        );
         return Err(AdministrationRefusal::new("node-holds-data", detail).into());
     }
 
@@ -293,7 +296,7 @@ async fn ask_and_take_over(
     if joiner.name != name {
         tracing::warn!(
             name = joiner.name,
-            "another member is named {name}: if it was this machine before its disk was lost, run 'ringwork cluster \
+            "another member is named {name}: if it was this machine before its disk was lost, run '{PROGRAM} cluster \
              force-replace {name} {}'",
             joiner.name
         );

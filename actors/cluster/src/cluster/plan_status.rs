@@ -4,6 +4,7 @@ use crate::cluster::administration::{PlanStatus, PlannedMove, PlannedShare, Stag
 use ringwork_core::cluster::membership::{ChangeDetail, ChangeKind, ClusterState, Plan, Status};
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::scale;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -228,7 +229,7 @@ pub(super) fn down_target_warnings(
         let name = state.name_of(node);
         let partitions = if count == 1 { "partition" } else { "partitions" };
         let until = if joining.contains(&node) {
-            format!("a commit is refused until it is back, or left out with 'ringwork cluster leave {name}'")
+            format!("a commit is refused until it is back, or left out with '{PROGRAM} cluster leave {name}'")
         } else {
             "nothing moves there until it is back".to_owned()
         };
@@ -252,8 +253,8 @@ pub(super) fn down_source_warnings(
     let warning = |node| {
         let name = state.name_of(node);
         format!(
-            "{name} is down, and cannot hand over its data until it is back. If it is lost, run 'ringwork cluster \
-             clear' and 'ringwork cluster force-remove {name}'"
+            "{name} is down, and cannot hand over its data until it is back. If it is lost, run '{PROGRAM} cluster \
+             clear' and '{PROGRAM} cluster force-remove {name}'"
         )
     };
     sources.into_iter().filter(|node| is_down(*node)).map(warning).collect()

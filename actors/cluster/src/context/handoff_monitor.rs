@@ -9,6 +9,7 @@ use super::foreground::Foreground;
 pub use super::foreground::TransferPriority;
 use ringwork_core::handoff::{Amount, Kind, Progress, SessionId};
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::{
     HANDOFF_BYTES_PER_SECOND_MAX, HANDOFF_BYTES_PER_SECOND_MIN, HANDOFF_LIMIT_DEFAULT, HANDOFF_LIMIT_MAX,
 };
@@ -205,7 +206,7 @@ pub struct HandoffCounts {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingRefusal {
     /// The limit is 0.
-    #[error("a limit of 0 would let nothing move; pause transfers instead ('ringwork handoff pause')")]
+    #[error("a limit of 0 would let nothing move; pause transfers instead ('{PROGRAM} handoff pause')")]
     NoTransfers,
     /// The limit is too high.
     #[error("the limit must be from 1 to {HANDOFF_LIMIT_MAX}, and is to be {0}")]
@@ -213,7 +214,7 @@ pub enum SettingRefusal {
     /// The rate is too low or too high.
     #[error(
         "bytes_per_second must be from {HANDOFF_BYTES_PER_SECOND_MIN} to {HANDOFF_BYTES_PER_SECOND_MAX}, or none, \
-         and is to be {0}; to stop transfers pause them ('ringwork handoff pause')"
+         and is to be {0}; to stop transfers pause them ('{PROGRAM} handoff pause')"
     )]
     Rate(u64),
 }

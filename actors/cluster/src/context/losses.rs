@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::membership::{Member, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::losses::{LostRanges, Missing, lost_ranges, ranges_of, replicas_of};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::PreflistEntry;
@@ -202,7 +203,7 @@ fn recorded_refusal(
     [module.to_owned()].into_iter().chain(with_fewer).find_map(|name| {
         let range = record.lost.get(&name)?.iter().find(|range| needs(**range))?.0;
         Some(Refusal::Unavailable(format!(
-            "data of {name} in partition {range} is lost on all replicas; see 'ringwork accept-loss --help'"
+            "data of {name} in partition {range} is lost on all replicas; see '{PROGRAM} accept-loss --help'"
         )))
     })
 }

@@ -13,6 +13,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{Boot, Generation, NodeId, Partition, RequestId};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::keyspace::cache::CacheBudget;
 use ringwork_core::module::store::{Space, Store};
 use ringwork_core::routing::preflist::RingView;
@@ -83,7 +84,7 @@ impl Ending {
     /// The node was removed; `what` names the cluster and the node that reported it.
     pub fn removed(what: &str) -> Self {
         Self::Departed(format!(
-            "{what}: it had left, or it did not answer and was taken for lost ('ringwork cluster force-replace', \
+            "{what}: it had left, or it did not answer and was taken for lost ('{PROGRAM} cluster force-replace', \
              'force-remove'). That is final. Its data directory is kept as it is, and is no part of the cluster any \
              more; to use this machine again move it away and start the node with an empty data directory"
         ))

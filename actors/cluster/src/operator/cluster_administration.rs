@@ -13,6 +13,7 @@ use crate::cluster::ring_manager::RingManager;
 use crate::context::node_core::NodeCore;
 use crate::operator::handoff_status::handoff_status;
 use crate::operator::setting_administration;
+use ringwork_core::internal::advice::PROGRAM;
 
 use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState};
 use ringwork_core::gossip::detector;
@@ -360,7 +361,7 @@ impl Administration for ClusterAdministration {
         Box::pin(async move {
             let node = found?;
             let name = this.view().name(node);
-            refuse_if_up(&this.node, node, &format!("let it leave with 'ringwork cluster leave {name}'"))?;
+            refuse_if_up(&this.node, node, &format!("let it leave with '{PROGRAM} cluster leave {name}'"))?;
             let me = this.node.id;
             change(&this.ring_manager, move |state| state.mark_down(node, me)).await.map(drop)
         })

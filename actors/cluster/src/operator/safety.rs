@@ -9,6 +9,7 @@ use crate::context::{losses, metadata};
 use ringwork_core::cluster::membership::{Before, ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::losses::{LostRanges, replicas_of};
 use schemars::JsonSchema;
@@ -70,7 +71,7 @@ impl Safety {
 /// What keeps the cluster from being settled, apart from transfers. It asks no other node.
 pub fn unsettled_by(node: &NodeCore) -> Option<String> {
     if let Some((module, partitions)) = numbered(node.record().current().lost.clone()).pop_first() {
-        return Some(format!("{}; see 'ringwork doctor'", loss_text(&module, &partitions)));
+        return Some(format!("{}; see '{PROGRAM} doctor'", loss_text(&module, &partitions)));
     }
 
     let is_raise_due = node.quorum.n_val > node.copies() && node.ring.load().state().members().count() == 1;
@@ -161,12 +162,12 @@ fn lack_of_copies(node: &NodeCore, state: &ClusterState) -> Option<String> {
     let range = state.size().partitions().find(|range| is_on_one_node(*range))?;
 
     let advice = match () {
-        () if node.copies() == 1 => "raise quorum.n_val",
-        () if state.pending().next().is_some() => "wait until the partitions have moved",
+        () if node.copies() == 1 => "raise quorum.n_val".to_owned(),
+        () if state.pending().next().is_some() => "wait until the partitions have moved".to_owned(),
         () if admitted(state).count() < state.members().count() => {
-            "admit the joining nodes with 'ringwork cluster plan' and 'commit'"
+            format!("admit the joining nodes with '{PROGRAM} cluster plan' and 'commit'")
         }
-        () => "join more nodes",
+        () => "join more nodes".to_owned(),
     };
     Some(format!("{} has the only copies of some keys: {advice}", state.name_of(state.holder(range)?)))
 }
@@ -219,7 +220,7 @@ fn sign_of_empty_volume(node: &NodeCore) -> Option<String> {
     let is_joining = state.status(node.id) == Some(Status::Joining);
     (is_joining && admitted(state).any(|member| state.name_of(member) == node.name)).then(|| {
         format!(
-            "it runs in the place of {}, without its data; see 'ringwork cluster force-replace'",
+            "it runs in the place of {}, without its data; see '{PROGRAM} cluster force-replace'",
             node.name
         )
     })
@@ -270,7 +271,7 @@ pub async fn accept_loss(node: &NodeCore) -> Result<BTreeMap<String, Vec<u16>>, 
     // Such a node would record the loss again.
     if let Some((member, _)) = conditions.iter().find(|(_, condition)| !condition.missing.is_empty()) {
         let detail = format!(
-            "{} still collects what is left of its data, for which all members must be up. Try again when 'ringwork \
+            "{} still collects what is left of its data, for which all members must be up. Try again when '{PROGRAM} \
              handoff status' shows no repair there",
             node.name_of(*member)
         );

@@ -11,6 +11,7 @@ use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
 use ringwork_core::cluster::metadata::{EntryRefusal, Family, Metadata, SetFor};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::advice::PROGRAM;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +84,7 @@ fn unknown(node: &NodeCore, key: &str) -> AdministrationRefusal {
     let key: String = key.chars().take(80).collect();
     let detail = format!(
         "there is no setting {key:?} that can be changed at run time; there are {}; others are in the configuration \
-         ('ringwork config reference')",
+         ('{PROGRAM} config reference')",
         names.join(", ")
     );
     AdministrationRefusal::new("unknown-setting", detail)
@@ -121,7 +122,7 @@ fn check_members(
     let names: Vec<String> = lacking.into_iter().map(|node| view.state().name_of(node)).collect();
     let detail = format!(
         "{} cannot share settings, or did not say yet that it can: its release may be older. Upgrade it, or start it; \
-         a member that stays away is no longer waited for after 'ringwork cluster down'",
+         a member that stays away is no longer waited for after '{PROGRAM} cluster down'",
         names.join(", ")
     );
     Err(AdministrationRefusal::new("feature-missing", detail))

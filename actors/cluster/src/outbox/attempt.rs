@@ -3,6 +3,7 @@
 use crate::context::modules::Attempted;
 use crate::context::node_core::NodeCore;
 use futures_util::FutureExt;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Delivery, Job};
 use ringwork_platform::marks::{Mark, Patience};
@@ -98,6 +99,6 @@ pub(super) fn after_failure(node: &NodeCore, service: &str, job: Job) -> Job {
     }
 
     node.modules.given_up.fetch_add(1, Ordering::Relaxed);
-    tracing::error!(service, %id, attempts, why, "gave up a timer, message or effect; see 'ringwork outbox list'");
+    tracing::error!(service, %id, attempts, why, "gave up a timer, message or effect; see '{PROGRAM} outbox list'");
     job.given_up()
 }

@@ -8,6 +8,7 @@
 
 use super::frame::{self, FrameHeader, FrameKind};
 use super::{WireError, codec};
+use crate::advice::PROGRAM;
 use crate::ids::{Boot, ClusterId, NodeId};
 use crate::limits::{HANDSHAKE_BYTES_MAX, NODE_NAME_BYTES_MAX, REASON_BYTES_MAX};
 use crate::ring::RingSize;
@@ -302,7 +303,7 @@ pub enum HandshakeRefusal {
     },
     /// See [`RefusalReason::Certificate`].
     #[error(
-        "this cluster takes encrypted connections only: give the node a certificate of the cluster ('ringwork cert')"
+        "this cluster takes encrypted connections only: give the node a certificate of the cluster ('{PROGRAM} cert')"
     )]
     Unencrypted,
     /// See [`RefusalReason::Certificate`].

@@ -2,6 +2,7 @@
 //! not use them yet, and warns before they expire. This module only decides when.
 
 use ringwork_cluster::context::node_core::NodeCore;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_net::Network;
 use ringwork_net::certificates::{AUTHORITY_FILE, Certificates, HTTPS_CERTIFICATE_FILE};
 use ringwork_platform::spawner::spawn;
@@ -84,8 +85,8 @@ impl CertificateMonitor {
         let directory = self.certificates.directory().display();
         let (whose, remedy) = match file {
             HTTPS_CERTIFICATE_FILE => ("that clients are shown", "replace it"),
-            AUTHORITY_FILE => ("of the authority", "docs/security.md says how to renew it"),
-            _ => ("of this node", "renew it with 'ringwork cert create'"),
+            AUTHORITY_FILE => ("of the authority", "docs/security.md says how to renew it".to_owned()),
+            _ => ("of this node", format!("renew it with '{PROGRAM} cert create'")),
         };
         tracing::warn!(days, %directory, file, "the certificate {whose} expires soon; {remedy}");
     }

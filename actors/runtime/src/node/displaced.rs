@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ringwork_cluster::context::node_core::{Ending, NodeCore};
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
 use ringwork_net::families;
@@ -104,7 +105,7 @@ fn explanation(name: &str) -> String {
     format!(
         "this node has lost its data directory: another cluster has a member {name} at this address, and this node has \
          created an empty cluster in its place. Mount the right volume. If that is lost, start the node with an empty \
-         data directory, a new --name and --join, and run 'ringwork cluster force-replace {name} NEW-NAME'; see \
+         data directory, a new --name and --join, and run '{PROGRAM} cluster force-replace {name} NEW-NAME'; see \
          docs/failures.md. If this node has nothing to do with that cluster, give it another name or cluster \
          address, and delete the file '{FILE}' in its data directory"
     )

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_net::certificates;
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -524,7 +525,7 @@ impl NodeClient {
         CliError::Failed(match error {
             ConnectError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused => format!(
                 "cannot reach {base}: connection refused; is the node running? start one with \
-                 `ringwork start`, or name another with --node"
+                 `{PROGRAM} start`, or name another with --node"
             ),
             ConnectError::Timeout => format!(
                 "cannot reach {base}: no connection within {} s; check the address and the network",
@@ -596,7 +597,7 @@ impl NodeClient {
             429 | 503 if answer.reading || said.contains("nothing was written") => format!("; {again}"),
             429 | 503 => format!("; nothing was written, {again}"),
             504 if code.as_deref() == Some("deadline") => {
-                "; it may still take effect, `ringwork cluster status` shows whether it did".to_owned()
+                format!("; it may still take effect, `{PROGRAM} cluster status` shows whether it did")
             }
             504 if !answer.reading => {
                 "; it may still take effect, repeating it with the same key is safe".to_owned()

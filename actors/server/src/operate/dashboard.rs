@@ -2,6 +2,7 @@
 
 use crate::modules::DashboardView;
 use actix_web::{HttpResponse, web};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::front::only_get;
 use std::sync::LazyLock;
 
@@ -11,7 +12,11 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let links = of_views(|view| format!("<a href=\"#{}\">{}</a>\n", view.name, view.label));
+
+    // The name of a program has no character that HTML would interpret.
     include_str!("dashboard/index.html")
+        .replace("<title>ringwork", &format!("<title>{PROGRAM}"))
+        .replace("<h1>ringwork", &format!("<h1>{PROGRAM}"))
         .replace("<!-- links of modules -->", &links)
         .replace("<!-- views of modules -->", &of_views(|view| view.html.to_owned()))
 });

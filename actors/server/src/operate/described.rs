@@ -3,7 +3,7 @@
 use super::admin::{self, handoff, revocation, setting, user};
 use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{compact, health, history, outbox, overview, quarantine, safety};
+use super::{compact, health, history, outbox, overview, programs, quarantine, safety};
 use ringwork_cluster::backup::PAGE_BYTES_MAX;
 use ringwork_cluster::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
@@ -59,6 +59,8 @@ fn monitoring(api: &mut Api) {
 
 fn membership(api: &mut Api) {
     api.route("GET /admin/members", "The members").answers::<ClusterStatus>(200);
+    api.route("GET /admin/programs", "Which members run which version of the program")
+        .answers::<programs::Programs>(200);
     api.route("GET /admin/ring", "What has yet to move").answers::<RingStatus>(200);
     api.route("GET /admin/ring/partitions", "The partitions with their holders")
         .query("of", name(), "Only those of this node")

@@ -1,6 +1,7 @@
 //! Read-only routes for monitoring: liveness, readiness, metrics and status.
 
 use super::disk::DiskState;
+use crate::modules::ProgramIdentity;
 use actix_web::{HttpResponse, web};
 use ringwork_cluster::cluster::administration::MemberStatus;
 use ringwork_cluster::operator::safety;
@@ -33,6 +34,9 @@ pub(super) struct NodeStatus {
     node: String,
     id: String,
     version: &'static str,
+    /// The user's program that the node runs. Absent for `ringwork` itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    program: Option<ProgramIdentity>,
     pid: u32,
     boot: u32,
     ready: bool,
@@ -151,6 +155,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         node: core.name.clone(),
         id: core.id.to_string(),
         version: env!("CARGO_PKG_VERSION"),
+        program: super::programs::own(&state),
         pid: std::process::id(),
         boot: core.boot.0,
         ready: state.is_ready(),

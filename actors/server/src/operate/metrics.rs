@@ -39,10 +39,22 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     metrics
 }
 
+fn add_program(state: &AppState, metrics: &mut Metrics) {
+    let program = super::programs::own(state);
+    let labels = match &program {
+        Some(own) => [("name", own.name.as_str()), ("version", own.version.as_deref().unwrap_or_default())],
+        None => [("name", "ringwork"), ("version", env!("CARGO_PKG_VERSION"))],
+    };
+
+    let help = "Always 1, with the `name` and `version` of the program as labels.";
+    metrics.gauge("program_info", help).with(&labels, 1.0);
+}
+
 fn add_cluster(state: &AppState, metrics: &mut Metrics) {
     let cluster = state.administration.cluster_status();
     let labels = [("node", &*state.core.name), ("version", env!("CARGO_PKG_VERSION"))];
     metrics.gauge("node_info", "Always 1, with the node's name and version as labels.").with(&labels, 1.0);
+    add_program(state, metrics);
     metrics.gauge("ready", "Whether the node serves requests.").set(state.is_ready());
     metrics.gauge("settled", "Whether no partition has yet to move.").set(cluster.settled);
 

@@ -4,6 +4,7 @@
 use super::backup::last::LastBackup;
 use super::disk::DiskState;
 use super::metrics::certificate_expires_s;
+use crate::modules::ProgramIdentity;
 use crate::settings::shared::SharedValue;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::{OptionFuture, join, join_all};
@@ -63,6 +64,8 @@ pub struct Overview {
 pub struct Report {
     /// The version of ringwork that the node runs.
     pub version: String,
+    /// The user's program that the node runs. Null for `ringwork` itself, and for earlier releases.
+    pub program: Option<ProgramIdentity>,
     /// The address on which the node listens for HTTP.
     pub http_address: String,
     /// The time since the node started, in milliseconds.
@@ -141,6 +144,7 @@ fn report(state: &AppState) -> Report {
 
     Report {
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        program: super::programs::own(state),
         http_address: state.address.to_string(),
         uptime_ms: core.clock.moment().as_millis() as u64,
         ready: state.is_ready(),
@@ -180,24 +184,31 @@ pub(crate) fn answer_members(state: &web::Data<AppState>) {
     });
 }
 
+/// The reports of this node and of the members that answer in time, by their names.
+pub(super) async fn reports_of_members(state: &AppState) -> BTreeMap<String, Report> {
+    let core = &state.core;
+    let view = core.ring.load_full();
+    let others = view.state().members().map(|(node, _)| node);
+    let others = others.filter(|node| *node != core.id && view.availability(*node) != Availability::Down);
+    let ask = async |node| {
+        let json: String = core.ask_node(node, NAME, &(), REPORT_WITHIN).await.ok()?;
+        Some((view.name(node).to_string(), serde_json::from_str::<Report>(&json).ok()?))
+    };
+
+    let mut reports: BTreeMap<_, _> = join_all(others.map(&ask)).await.into_iter().flatten().collect();
+    reports.insert(core.name.clone(), report(state));
+    reports
+}
+
 pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     if let Err(problem) = Query::parse_only(&request, &[]) {
         return problem.response();
     }
 
-    let (core, view) = (&state.core, state.core.ring.load_full());
-    let others = view.state().members().map(|(node, _)| node);
-    let others = others.filter(|node| *node != core.id && view.availability(*node) != Availability::Down);
-    let ask = async |node| {
-        let json: String = core.ask_node(node, NAME, &(), REPORT_WITHIN).await.ok()?;
-        Some((view.name(node).to_string(), serde_json::from_str(&json).ok()?))
-    };
+    let core = &state.core;
     let links = state.module::<Arc<Replication>>().ok().filter(|links| links.is_used());
     let (reports, replication) =
-        join(join_all(others.map(&ask)), OptionFuture::from(links.map(|links| links.status()))).await;
-
-    let mut reports: BTreeMap<_, _> = reports.into_iter().flatten().collect();
-    reports.insert(core.name.clone(), report(&state));
+        join(reports_of_members(&state), OptionFuture::from(links.map(|links| links.status()))).await;
 
     changes::answer(Ok(Overview {
         cluster: state.administration.cluster_status(),

@@ -1,6 +1,7 @@
 //! Errors in a node's settings. Each prints as one line with the key, the given value, its origin and the expected
 //! value.
 
+use ringwork_core::internal::advice::PROGRAM;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -198,7 +199,7 @@ fn lines(problems: &[Problem]) -> String {
 fn suggestion(nearest: &Option<String>) -> String {
     match nearest {
         Some(name) => format!("did you mean {name}?"),
-        None => "`ringwork config reference` lists all there are".to_owned(),
+        None => format!("`{PROGRAM} config reference` lists all there are"),
     }
 }
 

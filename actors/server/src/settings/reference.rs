@@ -2,6 +2,7 @@
 
 use super::keys::{Key, Section};
 use super::table::sections;
+use ringwork_core::internal::advice::PROGRAM;
 
 const HEAD: &str = "\
 # Every setting of a ringwork node, with what it takes, its default and why.
@@ -23,7 +24,7 @@ pub fn reference() -> String {
         write_head(&table[0], &mut text);
         table.iter().flat_map(|section| section.keys).for_each(|key| write_key(key, &mut text));
     }
-    text
+    PROGRAM.named_in(&text)
 }
 
 fn write_head(section: &Section, text: &mut String) {

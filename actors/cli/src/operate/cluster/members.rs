@@ -1,6 +1,7 @@
 //! Formats the cluster status: the member table, the summary below it, and the reasons why the cluster is not settled.
 
 use ringwork_cluster::cluster::administration::{Availability, ClusterStatus, MemberStatus};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::table::{Align, Table, counted, percent};
 
 /// Maximum number of members listed by name in one line.
@@ -43,7 +44,7 @@ pub(crate) fn members_table(members: &[MemberStatus]) -> Table {
 }
 
 /// Joins up to `NAMED_MAX` names and counts the rest.
-fn named(names: &[String]) -> String {
+pub(crate) fn named(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
     let rest = names.len().saturating_sub(NAMED_MAX);
     if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
@@ -114,7 +115,7 @@ pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for:
     }
 
     if found.is_empty() {
-        found.push("a node still holds data of another; `ringwork ring status` shows it".to_owned());
+        found.push(format!("a node still holds data of another; `{PROGRAM} ring status` shows it"));
     }
     found.join("; ")
 }

@@ -29,7 +29,7 @@ pub(super) fn write(
     write_line(output, &format!("transfers of {name}: {coming} in, {going} out, {waiting} waiting"))?;
     write_line(output, &limit_line(status))?;
     if status.paused {
-        let resume = next_command("ringwork handoff resume", node);
+        let resume = next_command("handoff resume", node);
         write_line(output, &format!("paused: no transfers are started or accepted; resume with: {resume}"))?;
     }
     if !status.running.is_empty() {

@@ -1,5 +1,6 @@
 //! The status of links as text.
 
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_replication::status::{LinkStatus, ReplicationStatus};
 use ringwork_server::command::client::{CliError, printable, write_line};
 use ringwork_server::command::table::{Align, Table, bytes};
@@ -59,7 +60,7 @@ fn write_link(name: &str, link: &LinkStatus, now_ms: u64, output: &mut dyn Write
     if link.warnings.is_empty() && link.definitions.iter().flatten().any(|line| !line.ends_with("only there"))
     {
         lines.push(format!(
-            "'ringwork replication copy-definitions {name} --replace' gives the target this cluster's"
+            "'{PROGRAM} replication copy-definitions {name} --replace' gives the target this cluster's"
         ));
     }
     lines.iter().try_for_each(|line| write_line(output, &printable(line)))

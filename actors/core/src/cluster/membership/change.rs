@@ -8,6 +8,7 @@ use super::report::Report;
 use super::staging::{ChangeDetail, ChangeKind};
 use super::state::ClusterState;
 use super::target::Ownership;
+use crate::advice::PROGRAM;
 use crate::ids::{ClusterId, NodeId, Partition};
 use crate::limits::MEMBERS_MAX;
 use crate::ring::RingSize;
@@ -64,7 +65,7 @@ impl ClusterState {
             (Some(_), Some(_)) => Err(ChangeRefusal::new(
                 "unknown-node",
                 format!(
-                    "two members are named {text:?}: say the id, which 'ringwork cluster status --json' shows"
+                    "two members are named {text:?}: say the id, which '{PROGRAM} cluster status --json' shows"
                 ),
             )),
             (None, _) => {
@@ -147,7 +148,7 @@ impl ClusterState {
                 return Err(ChangeRefusal::new(
                     "already-a-member",
                     format!(
-                        "{} is a member of this cluster already; see 'ringwork cluster status'",
+                        "{} is a member of this cluster already; see '{PROGRAM} cluster status'",
                         joiner.name
                     ),
                 ));

@@ -8,6 +8,7 @@ use super::replacement::Forced;
 use super::staging::{ChangeDetail, ChangeKind, PlanDigest, Staging};
 use super::state::ClusterState;
 use super::target::Target;
+use crate::advice::PROGRAM;
 use crate::ids::{NodeId, Partition};
 use crate::limits::{N_VAL_DEFAULT, TARGET_N};
 use crate::placement::{
@@ -68,8 +69,10 @@ impl ClusterState {
         if self.staging.changes.is_empty() {
             return Err(ChangeRefusal::new(
                 "nothing-staged",
-                "nothing is staged: stage a change first ('ringwork cluster join', 'leave', 'replace', 'location', \
-                 'rebalance')",
+                format!(
+                    "nothing is staged: stage a change first ('{PROGRAM} cluster join', 'leave', 'replace', \
+                     'location', 'rebalance')"
+                ),
             ));
         }
 
@@ -279,14 +282,18 @@ impl ClusterState {
         let Some(shown) = self.staging.shown() else {
             return Err(ChangeRefusal::new(
                 "no-plan",
-                "no plan was shown for what is staged: run 'ringwork cluster plan', look at it, then commit",
+                format!(
+                    "no plan was shown for what is staged: run '{PROGRAM} cluster plan', look at it, then commit"
+                ),
             ));
         };
         if shown != plan.digest || plan.epoch != self.target.key().epoch.saturating_add(1) {
             return Err(ChangeRefusal::new(
                 "plan-changed",
-                "the plan that was shown is not what a commit would do now: something was staged or a member \
-                 changed meanwhile. Nothing was done; run 'ringwork cluster plan' and look again",
+                format!(
+                    "the plan that was shown is not what a commit would do now: something was staged or a member \
+                     changed meanwhile. Nothing was done; run '{PROGRAM} cluster plan' and look again"
+                ),
             ));
         }
 

@@ -8,6 +8,7 @@ use super::member::{Before, Status};
 use super::staging::{ChangeDetail, ChangeKind, Staging};
 use super::state::ClusterState;
 use super::target::Ownership;
+use crate::advice::PROGRAM;
 use crate::ids::{NodeId, Partition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +90,7 @@ impl ClusterState {
                 return Err(ChangeRefusal::new(
                     "still-joining",
                     format!(
-                        "{name} only waits to join and has no place to give: 'ringwork cluster leave {name}' \
+                        "{name} only waits to join and has no place to give: '{PROGRAM} cluster leave {name}' \
                          removes it, and {other} can join by itself"
                     ),
                 ));
@@ -99,7 +100,7 @@ impl ClusterState {
                     "already-leaving",
                     format!(
                         "{name} is leaving already, and its partitions were given to others. If it does not come \
-                         back to pass them on: 'ringwork cluster force-remove {name}'"
+                         back to pass them on: '{PROGRAM} cluster force-remove {name}'"
                     ),
                 ));
             }
@@ -122,7 +123,7 @@ impl ClusterState {
             "not-a-replacement",
             format!(
                 "{other} cannot take the place of {name}: {why}. Who takes a place waits to join, or is a valid \
-                 member without partitions: start a new node with this cluster as its seed, then 'ringwork cluster \
+                 member without partitions: start a new node with this cluster as its seed, then '{PROGRAM} cluster \
                  {} {name} NEW' with its name",
                 kind.word()
             ),
@@ -194,7 +195,7 @@ impl ClusterState {
             };
             checked.map_err(|refusal| ChangeRefusal {
                 detail: format!(
-                    "'{}' is staged and cannot be done any more: {}. Forget what is staged with 'ringwork cluster \
+                    "'{}' is staged and cannot be done any more: {}. Forget what is staged with '{PROGRAM} cluster \
                      clear'",
                     self.as_typed(*node, *kind, register.value()),
                     refusal.detail
@@ -302,7 +303,7 @@ fn contradiction(staged: &str, other: &str) -> ChangeRefusal {
         "contradicts-staged",
         format!(
             "'{staged}' is staged and contradicts '{other}': only one of them can be done. Forget what is staged with \
-             'ringwork cluster clear', then stage what is meant"
+             '{PROGRAM} cluster clear', then stage what is meant"
         ),
     )
 }

@@ -4,6 +4,7 @@ use super::{NAME_BYTES_MAX, must_be_short, named, refused};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_cluster::cluster::administration::ClusterSetting;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::SETTING_VALUE_BYTES_MAX;
 use ringwork_http::front::AppState;
 use ringwork_http::front::changes::{answer, needed, only_query};
@@ -99,16 +100,15 @@ fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
     if !open.is_empty() {
         return not_yet(format!(
             "there is no encrypted connection to {}: install its certificate and wait a few seconds. To \
-             stop waiting for an unreachable member, use 'ringwork cluster down'",
+             stop waiting for an unreachable member, use '{PROGRAM} cluster down'",
             open.join(", ")
         ));
     }
 
     if !has_administrator(&Accounts::of(&state.core.metadata.current())) {
-        return not_yet(
-            "nobody could log in: create an administrator with 'ringwork user add NAME --role admin'"
-                .to_owned(),
-        );
+        return not_yet(format!(
+            "nobody could log in: create an administrator with '{PROGRAM} user add NAME --role admin'"
+        ));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::context::metadata;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::front::changes::{answer, needed, nothing, optional};
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::problem::Problem;
@@ -185,7 +186,7 @@ fn existing(known: Option<Account>) -> Result<Account, Problem> {
     known.ok_or_else(|| {
         Problem::not_found(
             "unknown-account",
-            "there is no such user or role; 'ringwork user list' shows them",
+            format!("there is no such user or role; '{PROGRAM} user list' shows them"),
         )
     })
 }
@@ -409,7 +410,7 @@ async fn revoke(state: web::Data<AppState>, request: HttpRequest, payload: Paylo
             if !account.revoke(&revoked.0, &revoked.1) {
                 return Err(Problem::not_found(
                     "unknown-account",
-                    "it has no such grant; 'ringwork user list' shows them",
+                    format!("it has no such grant; '{PROGRAM} user list' shows them"),
                 ));
             }
             Ok(Some(account))

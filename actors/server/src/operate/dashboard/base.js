@@ -5,6 +5,9 @@
 
 const REQUEST_WITHIN_MS = 30_000;
 
+/** The name of the program, which the node has put into the title. */
+const PROGRAM = document.title;
+
 /** What comes before the node's paths. A proxy may serve them below a path of its own. */
 const ROOT = new URL("../..", /** @type {HTMLScriptElement} */ (document.currentScript).src).href.slice(0, -1);
 

@@ -12,7 +12,7 @@
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   disk_state: {state: string, kept_for_inspection: number, kept_bytes: number}, entities: [boolean, string][] | null,
- *   visitors?: [boolean, string][] | null,
+ *   visitors?: [boolean, string][] | null, program?: {name: string, version: string | null} | null,
  *   backlogs: Backlog[], transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
  *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
@@ -104,6 +104,14 @@ function diskStateOf(report) {
   return report.disk_state.state || (report.disk?.full ? "full" : "ok");
 }
 
+/**
+ * The version of the user's program, or else that of ringwork.
+ * @param {NodeReport} report @returns {string}
+ */
+function versionOf({ program, version }) {
+  return program ? `${program.name} ${program.version ?? "(version not stated)"}` : version;
+}
+
 /** @param {Member} member @param {NodeReport | undefined} report @returns {HTMLElement} */
 function stateOf(member, report) {
   const status = member.status === "valid" ? "" : `, ${member.status}`;
@@ -134,7 +142,7 @@ function showMembers({ cluster, reports, now_ms: now, last_backup: backup }) {
       bytes(report?.memory_bytes),
       bytes(report?.disk?.store_bytes),
       bytes(report?.disk?.free_bytes),
-      report?.version ?? "–",
+      report ? versionOf(report) : "–",
     ];
   };
   const headings = ["Node", "State", "#Partitions", "#Requests/s", "#CPU", "#Memory", "#Store", "#Disk free", "Version"];
@@ -262,5 +270,6 @@ function healthOf(overview) {
   if (findings.some(([, text]) => text.includes("the definition"))) return ["warn", "definitions differ"];
   if (findings.length) return ["warn", "a link needs attention"];
   if (cluster.staged.length) return ["warn", "changes staged"];
+  if (new Set(Object.values(reports).map(versionOf)).size > 1) return ["warn", "versions differ"];
   return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
 }

@@ -59,7 +59,7 @@ async function showCluster(overview) {
   overviews.push(overview);
   overviews.splice(0, overviews.length - OVERVIEWS_KEPT);
 
-  document.title = `ringwork ${cluster.node}`;
+  document.title = `${PROGRAM} ${cluster.node}`;
   show("#node", cluster.node);
   showHealth(...healthOf(overview));
   for (const showPart of [showMembers, showMember, showMethods, showModules, showTransfers, showLinks, showChanges]) showPart(overview);

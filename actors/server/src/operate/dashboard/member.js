@@ -35,7 +35,7 @@ function showMember({ cluster, reports }) {
   if (report) {
     facts.push(
       ["HTTP address", report.http_address],
-      ["Version", report.version],
+      ["Version", report.program ? `${versionOf(report)}, with ringwork ${report.version}` : report.version],
       ["Up for", duration(report.uptime_ms)],
       ["Disk", diskStateOf(report)],
       ["Damaged files", report.disk_state.kept_for_inspection ? `${bytes(report.disk_state.kept_bytes)} in store.damaged` : "none"],

@@ -1,5 +1,6 @@
 //! What needs attention in the status of links.
 
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
 use ringwork_replication::status::{LinkStatus, ReplicationStatus, SourceStatus};
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,7 +92,7 @@ pub fn warnings_of_sources(status: &ReplicationStatus) -> Vec<String> {
         if let Some(ms) = modules.values().filter_map(|its| its.own_writes_for_ms).max() {
             all.push(format!(
                 "this cluster has been in use for {written} for {}, and the cluster {cluster} does not get its writes. \
-                 Add a link to that one; or if it is lost, run 'ringwork replication remove {cluster}'",
+                 Add a link to that one; or if it is lost, run '{PROGRAM} replication remove {cluster}'",
                 span(ms)
             ));
         }
