@@ -1,7 +1,6 @@
 //! The snippets of docs/entities.md, with the code that they need to compile.
 
 use ringwork::entities::*;
-use ringwork::simulation::{Client, simulate_upgrade};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -102,46 +101,4 @@ async fn log_events(accounts: Entities<Account>) -> Result<(), EntityError> {
         let event = events.next().await?;
         tracing::info!("event {}: {}", event.id, event.json);
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct AccountV1 {
-    cents: u64,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct Wallet {
-    millicents: u64,
-}
-
-#[ringwork::entity("wallets", version = 2, formerly = "accounts")]
-impl Wallet {
-    #[convert(from = 1)]
-    fn from_account(old: AccountV1) -> Self {
-        Self { millicents: old.cents.saturating_mul(1000) }
-    }
-
-    #[route]
-    #[formerly("deposit")]
-    fn add(&mut self, cents: u64) -> Result<u64, String> {
-        let added = cents.checked_mul(1000).ok_or("too much money")?;
-        self.millicents = self.millicents.checked_add(added).ok_or("too much money")?;
-        Ok(self.millicents / 1000)
-    }
-
-    #[route]
-    fn balance(&self) -> u64 {
-        self.millicents / 1000
-    }
-}
-
-fn the_migration_keeps_the_money() {
-    let step = async |client: Client<Account>| {
-        let _ = client.at("ann").deposit(500).once("opening").await;
-    };
-    let check = async |client: Client<Wallet>| {
-        assert_eq!(client.at("ann").balance().await.unwrap(), 500);
-    };
-
-    simulate_upgrade(|node| node, |node| node, 0..20, step, check);
 }

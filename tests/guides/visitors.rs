@@ -50,7 +50,10 @@ impl Order {
 type OrderPage = IndexPage<(String, u64)>;
 
 async fn my_orders(orders: Entities<Order>, visitor: Visitor) -> Result<web::Json<OrderPage>, Problem> {
-    let page = orders.index().history().equal(visitor.id()).rev().await?;
+    let mut page = orders.index().history().equal(visitor.id()).rev().await?;
+
+    // This list can name the keys of other users.
+    page.unindexed.clear();
     Ok(web::Json(page))
 }
 
