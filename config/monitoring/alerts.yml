@@ -166,6 +166,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has runs of workflows that cannot go on."
           description: "The command 'entities runs --stuck' says why."
+      - alert: RingworkKeysNeedAttention
+        expr: ringwork_entity_keys_near_limit + ringwork_entity_keys_beyond_limit + ringwork_entity_keys_unindexed + ringwork_entity_keys_unmigrated > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has keys that outgrow a limit, or cannot be indexed or migrated."
+          description: "The command 'doctor' names them."
       - alert: RingworkArchiveLags
         expr: ringwork_entity_archive_lag_seconds > 60
         for: 2m

@@ -171,6 +171,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_entity_keys_near_limit{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_beyond_limit{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_unindexed{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_unmigrated{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_near_limit{job="ill"}', values: 1x600}
+      - {series: 'ringwork_entity_keys_beyond_limit{job="ill"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_unindexed{job="ill"}', values: 0x600}
+      - {series: 'ringwork_entity_keys_unmigrated{job="ill"}', values: 0x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkKeysNeedAttention", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_replication_lag_seconds{job="well"}', values: 290x600}
       - {series: 'ringwork_replication_lag_seconds{job="ill"}', values: 310x600}
     promql_expr_test:

@@ -11,7 +11,9 @@ mod bank;
 mod club;
 mod club_scripts;
 mod collections;
+mod deploys;
 mod jobs;
+mod migrations;
 mod nodes;
 mod probe;
 mod program_version;
@@ -29,6 +31,8 @@ mod shelf_seeds;
 #[path = "../../examples/shop.rs"]
 mod shop;
 mod stored;
+#[allow(dead_code)] // its `add`
+mod tickets;
 mod trip;
 mod trip_scripts;
 mod workflows;

@@ -9,6 +9,7 @@ mod echo;
 mod faulty;
 mod probe;
 mod sized;
+mod tickets;
 mod trip;
 
 mod earlier_shop {
@@ -166,6 +167,7 @@ fn main() -> std::process::ExitCode {
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),
         Ok("club") => club::add(modules),
+        Ok(version @ ("first-tickets" | "second-tickets")) => tickets::add(modules, version),
         Ok("trip") => trip::add(modules),
         Ok("corrected-trip") => modules.entity::<trip::Corrected>(),
         Ok("earlier-shop") => return earlier_shop::main(),

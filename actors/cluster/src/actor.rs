@@ -8,6 +8,7 @@
 mod call;
 mod coordinator;
 mod dispatcher;
+mod encoding;
 mod entries;
 mod starting;
 mod supervision;
@@ -17,7 +18,7 @@ pub use coordinator::ActorAt;
 pub use entries::Entries;
 
 use actix::{Actor, Context, Handler, Message};
-use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries, decode, encode};
+use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
@@ -186,12 +187,13 @@ const fn are_names_distinct<A: ActorModule>(mut messages: &[Handles<A>]) -> bool
 /// Replicas compare bytes. So if the join equals one of the values, it keeps the bytes of that one.
 fn join_encoded<A: ActorModule>(one: &Blob, other: &Blob) -> Blob {
     let (larger, smaller) = (one.max(other), one.min(other));
-    let read = |value: &Blob| decode::<A::Entry>(value).ok();
+    let read = |value: &Blob| encoding::decode::<A>(value).ok();
     let joined = || {
         let mut joined = read(larger)?;
         A::JOIN?(&mut joined, read(smaller)?);
         let same = [larger, smaller].into_iter().find(|value| read(value).as_ref() == Some(&joined));
-        same.cloned().or_else(|| encode(&joined).ok().map(Blob::from))
+        same.cloned()
+            .or_else(|| encoding::comparable::<A>(&joined).ok().map(|it| encoding::storable::<A>(it.into())))
     };
 
     // Joins also run where nothing catches a panic.

@@ -12,6 +12,7 @@ pub mod completeness;
 pub mod condition;
 #[doc(hidden)]
 pub mod disk;
+pub mod draining;
 pub mod entity_hooks;
 mod foreground;
 pub mod founding;

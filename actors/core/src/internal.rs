@@ -25,6 +25,10 @@ pub mod integrity {
     pub use crate::module::store::integrity::*;
 }
 
+pub mod layout {
+    pub use crate::module::item::layout::*;
+}
+
 pub mod quarantine {
     pub use crate::module::quarantine::*;
 }
@@ -35,6 +39,10 @@ pub mod scale {
 
 pub mod shares {
     pub use crate::module::shares::*;
+}
+
+pub mod value {
+    pub use crate::module::item::value::*;
 }
 
 /// How long a claim of a job lasts.

@@ -13,6 +13,7 @@ use syn::{Data, DeriveInput, Error, Fields, Ident, LitStr, Type, parse_macro_inp
 ///
 /// - `#[item(expires)]` on a `Max<u64>`: the item ends at that time, in milliseconds since 1970. 0 is never.
 /// - `#[item(name = "old")]`: the field is stored under this name, for a field that was renamed.
+/// - `#[item(frozen)]` on the struct: its types never change, so they are not stored with each item.
 ///
 /// A field can be added at any time, and is then the default in older items. A field can be removed, too. A changed
 /// type needs a new name.
@@ -84,6 +85,17 @@ fn core_path() -> TokenStream {
         (None, Some(node)) => quote!(::#node::core),
         (None, None) => quote!(::ringwork_core),
     }
+}
+
+/// Whether the struct has `#[item(frozen)]`.
+fn is_frozen(input: &DeriveInput) -> Result<bool, Error> {
+    let Some(attribute) = input.attrs.iter().find(|attribute| attribute.path().is_ident("item")) else {
+        return Ok(false);
+    };
+    if attribute.parse_args::<Ident>()? != "frozen" {
+        return Err(Error::new(attribute.span(), "only `#[item(frozen)]` is known on the struct"));
+    }
+    Ok(true)
 }
 
 fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
@@ -171,6 +183,11 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
         quote!(fields.#put(#stored, &self.#name)?)
     });
     let formats = of_each(&|_, stored, kind| quote!((#stored, #derived::type_name::<#kind>())));
+    let layouts = of_each(&|_, stored, kind| {
+        let field = field_of(kind);
+        quote!((#stored, #field::layout()))
+    });
+    let has_layouts = !is_frozen(input)?;
     let takes = of_each(&|name, stored, kind| {
         let take = quote_spanned!(kind.span()=> take::<#kind>);
         quote!(#name: fields.#take(#stored)?)
@@ -215,6 +232,16 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
                     #(#formats,)*
                 ]
             }
+            fn layouts() -> ::core::option::Option<&'static [u8]> {
+                static LAYOUTS: ::std::sync::LazyLock<::std::vec::Vec<u8>> = ::std::sync::LazyLock::new(|| {
+                    #derived::Fields::encode_layouts(&[
+                        #((#id_names, #derived::Fields::key_layout::<#id_kinds>()),)*
+                        #(#layouts,)*
+                    ])
+                });
+                if #has_layouts { ::core::option::Option::Some(&LAYOUTS) } else { ::core::option::Option::None }
+            }
+
             fn with_key(#key_ident: #key_kind, #id_pattern: #id_kind) -> Self {
                 Self { #key_ident, #(#id_idents,)* #(#defaults,)* }
             }

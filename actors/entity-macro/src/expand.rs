@@ -12,7 +12,7 @@ use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 
 /// The name under which the author's crate knows `ringwork-entity`, or `ringwork` with the feature `entities`.
-fn our_crate() -> Ident {
+pub(crate) fn our_crate() -> Ident {
     let named = |package| match crate_name(package).ok()? {
         FoundCrate::Name(name) => Some(name),
         FoundCrate::Itself => None,
@@ -26,18 +26,8 @@ fn message_of(method: &Method) -> Ident {
 }
 
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
-    let Entity {
-        name,
-        present_name,
-        state,
-        has_events_route,
-        version,
-        conversions,
-        methods,
-        indexes,
-        errors,
-        ..
-    } = entity;
+    let Entity { name, present_name, state, has_events_route, version, methods, indexes, errors, .. } =
+        entity;
     let ringwork = our_crate();
     let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
     let messages = methods.iter().map(|method| message(entity, method));
@@ -49,11 +39,8 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let routes =
         methods.iter().filter(|it| it.permission.is_some()).map(|method| listed(quote!(MethodRoute), method));
 
-    let conversions = conversions.iter().map(|(from, function)| {
-        let converted =
-            quote_spanned!(function.span()=> __ringwork::internal::decode(encoded).map(<#state>::#function));
-        quote!(if version <= #from { return ::core::option::Option::Some(#converted); })
-    });
+    let conversions = crate::convert::items(entity);
+    let index_definitions = index::definitions(entity);
 
     // A permission that any write needs is not one of readers.
     let verbs = |writes| {
@@ -89,18 +76,13 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                     __Client(target)
                 }
 
-                fn convert(
-                    version: u32,
-                    encoded: &[u8],
-                ) -> ::core::option::Option<::core::result::Result<#state, __ringwork::internal::WireError>> {
-                    #(#conversions)*
-                    ::core::option::Option::None
-                }
+                #conversions
 
                 #terms
             }
 
             #(#messages)*
+            #index_definitions
             #queries
             #workflows
 
@@ -116,6 +98,11 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
             __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));
             __ringwork::declare!(__ringwork::Described(__ringwork::describe::<#state>));
             __ringwork::declare!(__ringwork::VIEW);
+            __ringwork::declare!(__ringwork::internal::DeclaringCrate::new(
+                ::core::option_env!("CARGO_BIN_NAME"),
+                ::core::option_env!("CARGO_PKG_NAME"),
+                ::core::option_env!("CARGO_PKG_VERSION"),
+            ));
             #declarations
         };
     }

@@ -75,12 +75,30 @@ pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn) -> Result<Inde
 }
 
 impl Index {
-    fn described(&self, entity: &Entity) -> TokenStream {
-        let (name, version) = (self.ident.unraw().to_string(), self.version);
+    /// The body of the function that returns the hash of the definition.
+    fn definition(&self, entity: &Entity) -> TokenStream {
+        let version = self.version;
         // The compiler's spacing is not part of the type.
         let term = self.term.to_token_stream().to_string().replace(char::is_whitespace, "");
-        let converted = entity.conversions.keys().last().unwrap_or(&0);
-        let definition = format!("{version} {converted} {term}");
+        let of_elements = entity.element_conversions.iter().map(|conversion| conversion.from);
+        let converted = entity.conversions.keys().copied().chain(of_elements).max().unwrap_or(0);
+        let versions = format!("{version} {converted}");
+
+        let kind = &self.term;
+        let define = quote_spanned!(kind.span()=> __ringwork::internal::Index::define::<#kind>);
+        quote! {
+            static DEFINITION: ::std::sync::OnceLock<u32> = ::std::sync::OnceLock::new();
+            *DEFINITION.get_or_init(|| #define(#versions, #term))
+        }
+    }
+
+    fn definition_function(&self) -> Ident {
+        quote::format_ident!("__{}_definition", self.ident.unraw())
+    }
+
+    fn described(&self) -> TokenStream {
+        let name = self.ident.unraw().to_string();
+        let definition = self.definition_function();
         quote!(__ringwork::internal::Index::new(#name, #definition))
     }
 
@@ -89,11 +107,22 @@ impl Index {
     }
 }
 
+/// The functions that [`Index::described`] refers to.
+pub(crate) fn definitions(entity: &Entity) -> TokenStream {
+    let function = |index: &Index| {
+        let conditions = &index.conditions;
+        let name = index.definition_function();
+        let body = index.definition(entity);
+        quote!(#(#conditions)* fn #name() -> u32 { #body })
+    };
+    entity.indexes.iter().map(function).collect()
+}
+
 /// The items of `impl Entity`.
 pub(crate) fn terms(entity: &Entity) -> TokenStream {
     let (mut listed, mut added) = (Vec::new(), Vec::new());
     for index in &entity.indexes {
-        let (Index { ident, conditions, term, .. }, described) = (index, index.described(entity));
+        let (Index { ident, conditions, term, .. }, described) = (index, index.described());
         let found =
             if index.has_one_term { quote!([Self::#ident(state)]) } else { quote!(Self::#ident(state)) };
         let add = quote_spanned!(term.span()=> add_terms::<#term, _>);
@@ -119,7 +148,7 @@ pub(crate) fn queries(entity: &Entity) -> Option<TokenStream> {
     let state = &entity.state;
     let methods = entity.indexes.iter().map(|index| {
         let Index { ident, conditions, summary, term, .. } = index;
-        let (described, fields) = (index.described(entity), index.fields());
+        let (described, fields) = (index.described(), index.fields());
         quote! {
             #(#conditions)*
             #[doc = #summary]
@@ -152,7 +181,7 @@ pub(crate) fn routes(entity: &Entity) -> TokenStream {
     let routes = entity.indexes.iter().filter_map(|index| {
         let Index { conditions, summary, term, .. } = index;
         let permission = format!("{}.{}", entity.name, index.permission.as_ref()?);
-        let (described, fields) = (index.described(entity), index.fields());
+        let (described, fields) = (index.described(), index.fields());
         Some(quote! {
             #(#conditions)*
             __ringwork::internal::IndexRoute::of::<#term>(

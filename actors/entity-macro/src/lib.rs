@@ -1,5 +1,6 @@
 //! `#[ringwork::entity]`. `parse` reads the author's `impl` and names its mistakes; `expand` writes the code.
 
+mod convert;
 mod expand;
 mod folder;
 mod index;
@@ -26,6 +27,7 @@ use quote::quote;
 /// - `#[serde(default)]` lets callers leave an argument out.
 /// - `#[entity("accounts", version = 2)]` drops the stored fields that the struct no longer has.
 ///   `#[convert(from = 1)]` on a function `fn(OldState) -> Self` converts the states of that version and earlier ones.
+///   `#[convert(from = 1, elements = history)]` on `fn(OldLine) -> Line` does so for the elements of a collection.
 /// - `#[entity("wallets", formerly = "accounts")]` renames the entity, and `#[formerly("withdraw")]` a method.
 #[proc_macro_attribute]
 pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
@@ -37,6 +39,7 @@ pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
     let generated = parse::entity(arguments.into(), &block).map(|entity| expand::entity(&entity));
     let generated = generated.unwrap_or_else(syn::Error::into_compile_error);
+    convert::mark_functions(&mut block, &expand::our_crate());
     parse::remove_our_attributes(&mut block);
     quote!(#block #generated).into()
 }

@@ -1,5 +1,6 @@
 //! Reads the `impl` of an entity. Each error is at the author's line, and says what to write.
 
+use crate::convert::{self, ElementConversion};
 use crate::index::{self, Index};
 use crate::visitors;
 use crate::workflow::{self, Workflow};
@@ -30,6 +31,7 @@ pub(crate) struct Entity {
     pub(crate) version: u32,
     /// The functions that convert a state, by the last version that they take.
     pub(crate) conversions: BTreeMap<u32, Ident>,
+    pub(crate) element_conversions: Vec<ElementConversion>,
     pub(crate) methods: Vec<Method>,
     pub(crate) indexes: Vec<Index>,
     pub(crate) workflows: Vec<Workflow>,
@@ -131,6 +133,7 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         methods,
         indexes,
         workflows: Vec::new(),
+        element_conversions: Vec::new(),
         errors,
     };
 
@@ -164,7 +167,7 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
             [.., Some(attribute)] => {
                 workflow::parse(attribute, function, &entity).map(|it| entity.workflows.push(it))
             }
-            [Some(attribute), ..] => add_conversion(attribute, function, &mut entity),
+            [Some(_), ..] => convert::add(function, &mut entity),
             [_, Some(attribute), _] => {
                 index::parse(attribute, function).map(|index| entity.indexes.push(index))
             }
@@ -173,27 +176,6 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
         entity.errors.extend(added.err().map(Error::into_compile_error));
     }
     Ok(entity)
-}
-
-fn add_conversion(attribute: &Attribute, function: &ImplItemFn, entity: &mut Entity) -> Result<()> {
-    let from = attribute.parse_args_with(|input: ParseStream| {
-        require(input.parse::<Ident>()? == "from", attribute, "")?;
-        version(input)
-    });
-    let from = from.map_err(|_| Error::new(attribute.span(), "write `#[convert(from = 1)]`"))?;
-
-    let signature = &function.sig;
-    let has_form =
-        signature.receiver().is_none() && signature.inputs.len() == 1 && signature.asyncness.is_none();
-    require(has_form, &signature.ident, "a conversion is `fn name(old: OldState) -> Self`")?;
-    let advice = format!(
-        "raise the version of the entity: `#[entity(\"{}\", version = {})]`",
-        entity.present_name,
-        from.saturating_add(1)
-    );
-    require(from < entity.version, attribute, &advice)?;
-    let is_first = entity.conversions.insert(from, signature.ident.clone()).is_none();
-    require(is_first, attribute, "another function converts this version")
 }
 
 /// The name under which a method is sent and stored.

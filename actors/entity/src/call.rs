@@ -1,9 +1,9 @@
 //! A call of an entity, from its sender to its method.
 //!
-//! Each module imports only from those before it: [`protocol`], [`encoding`], [`fields`], [`topic`],
+//! Each module imports only from those before it: [`protocol`], [`encoding`], [`growth`], [`fields`], [`topic`],
 //! [`known_locations`], [`caller`], [`sharing`], [`feed`], [`presence`], [`subscription`], [`coverage`], [`entity`],
-//! [`state`], [`collection`], [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`], [`query`], [`context`],
-//! [`flow`], [`method`].
+//! [`state`], [`collection`], [`migration`], [`inspect`], [`inner_calls`], `trace`, [`client`], [`following`],
+//! [`query`], [`context`], [`flow`], [`method`].
 
 pub(crate) mod caller;
 pub(crate) mod client;
@@ -16,10 +16,12 @@ pub(crate) mod feed;
 pub(crate) mod fields;
 pub(crate) mod flow;
 pub(crate) mod following;
+pub(crate) mod growth;
 pub(crate) mod inner_calls;
 pub(crate) mod inspect;
 pub(crate) mod known_locations;
 pub(crate) mod method;
+pub(crate) mod migration;
 pub(crate) mod presence;
 pub(crate) mod protocol;
 pub(crate) mod query;

@@ -20,7 +20,9 @@ pub use {serde, serde_json};
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 pub mod internal {
     pub use crate::call::client::Entities;
-    pub use crate::call::entity::Index;
+    pub use crate::call::collection::Collection;
+    pub use crate::call::collection::scope::Converting;
+    pub use crate::call::entity::{ElementConversion, Index};
     pub use crate::call::entity::{OwnKey, RunCall};
     pub use crate::call::fields::Fields;
     pub use crate::call::flow::{Ending, Flow, Start, Workflow};
@@ -33,7 +35,7 @@ pub mod internal {
     pub use crate::service::routes::index::{IndexRoute, TermField};
     pub use ringwork_core::module::entries::decode;
     pub use ringwork_core::wire::WireError;
-    pub use ringwork_server::modules::HasSockets;
+    pub use ringwork_server::modules::{DeclaringCrate, HasSockets};
 }
 
 /// The dashboard has this view if the program has an entity.

@@ -6,6 +6,7 @@
 pub(crate) mod consensus;
 pub(crate) mod leader;
 pub(crate) mod node_state;
+pub(crate) mod notices;
 pub(crate) mod operate;
 pub(crate) mod scan;
 pub(crate) mod worker;

@@ -20,6 +20,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod generated;
 mod group;
+mod key_test;
 #[doc(hidden)]
 pub mod mutant;
 mod raft;
@@ -45,6 +46,7 @@ pub mod entities {
     pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
     pub use crate::flow_test::FlowTest;
+    pub use crate::key_test::{KeyTest, TestedKey};
     pub use crate::service::registration::{HostEntities, ServeEntities};
     pub use ringwork_entity_macro::include_folder;
     pub use ringwork_node::modules::Visitor;

@@ -77,6 +77,10 @@ pub(crate) struct Replica {
     trim: u64,
     /// As a leader, it keeps the later entries for an archive, within the limit of the log.
     pub(crate) kept_after: u64,
+    /// The leader has work that its successor would repeat, so a planned handover waits.
+    pub(crate) delays_handover: bool,
+    /// Set by a tick in which that has happened, with whether the handover is urgent.
+    pub(crate) delayed_handover: Option<bool>,
     /// Its leader's last append has named a committed entry that it lacks.
     pub(crate) is_behind: bool,
     /// Members that are known to exist no more.
@@ -100,6 +104,8 @@ impl Replica {
             applied_durably: record.applied,
             trim: 0,
             kept_after: u64::MAX,
+            delays_handover: false,
+            delayed_handover: None,
             is_behind: false,
             gone: BTreeSet::new(),
             election: Election::new(seed),

@@ -2,6 +2,7 @@
 //! splits. The same seed gives the same run.
 
 mod backups;
+mod rehearsal;
 mod upgrade;
 
 use crate::call::client::{Entities, Key};
@@ -17,6 +18,7 @@ use crate::service::routes::Registered;
 use crate::store::jobs::StoredJob;
 use crate::store::rows::{self, Address};
 use futures_util::FutureExt;
+pub use rehearsal::Rehearsal;
 use ringwork_cluster::context::entity_hooks::Replicas;
 use ringwork_cluster::outbox::failing::{self, FailingJob};
 use ringwork_core::ids::{Generation, Partition};
@@ -286,6 +288,12 @@ struct Simulated<E> {
     is_readable: bool,
 }
 
+impl<E> Simulated<E> {
+    fn rehearsal(&self) -> Option<&Rehearsal> {
+        self.rollout.as_ref()?.rehearsal.as_ref()
+    }
+}
+
 /// The simulator's view of [`Simulated`].
 struct Hosting<E>(Rc<Simulated<E>>);
 
@@ -303,9 +311,13 @@ impl<E: Registered> Service for Hosting<E> {
     }
 
     fn host(&self, builder: NodeBuilder) -> NodeBuilder {
-        match self.0.rollout.as_ref().filter(|rollout| rollout.has_begun.get()) {
+        let builder = match self.0.rollout.as_ref().filter(|rollout| rollout.has_begun.get()) {
             Some(rollout) => (rollout.host)(builder),
             None => (self.0.host)(builder.entity::<E>()),
+        };
+        match self.0.rehearsal() {
+            Some(rehearsal) => builder.with_stubbed_effects(rehearsal.effects),
+            None => builder,
         }
     }
 
@@ -349,6 +361,22 @@ impl<E: Registered> Service for Hosting<E> {
 }
 
 impl<E: Registered> Clients for Simulated<E> {
+    fn prepare(&self, world: &Rc<World>) -> Later<()> {
+        let Some(rehearsal) = self.rehearsal().cloned() else { return Box::pin(async {}) };
+        let world = world.clone();
+
+        Box::pin(async move {
+            let machine = world.machine(1);
+            let Some(consensus) = machine.core().and_then(|core| Consensus::of(&core)) else {
+                return world.breaks("the first node has not started".to_owned());
+            };
+            let restored = machine.inside(async move { rehearsal.restore(&consensus.local).await }).await;
+            if restored != Some(Ok(())) {
+                world.breaks(format!("the keys of the backup cannot be restored: {restored:?}"));
+            }
+        })
+    }
+
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
         let run = Rc::new(Run {
             world: world.clone(),
@@ -468,6 +496,14 @@ fn run_with_faults<E: Registered, Checked: Entity>(
         plan =
             Plan { faults: DAMAGE_FAULTS.into(), founders: 3, churn: false, faults_for: DAMAGE_FOR, ..plan };
     }
+    if let Some(rehearsal) = rollout.as_ref().and_then(|rollout| rollout.rehearsal.as_ref()) {
+        // A jump would set a clock back to the simulator's own date.
+        plan.faults.retain(|name| *name != "clock-jump");
+        plan.skews_ms.resize(plan.nodes().into(), 0);
+        let offset_ms = rehearsal.taken_ms as i64 - ringwork_sim::clock::BEGIN_MS;
+        plan.skews_ms.iter_mut().for_each(|skew_ms| *skew_ms += offset_ms);
+    }
+
     let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
         Box::pin(async move {
             let cluster = Cluster::<Checked>(cluster.0, Default::default());

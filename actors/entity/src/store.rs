@@ -9,6 +9,7 @@ pub(crate) mod indexes;
 pub(crate) mod item;
 pub(crate) mod jobs;
 pub(crate) mod locations;
+pub(crate) mod migrations;
 pub(crate) mod placement;
 pub(crate) mod rows;
 pub(crate) mod runs;

@@ -262,6 +262,9 @@ impl Node {
     /// the clean stop. Waits at most `patience` for the vnodes; what they have acknowledged is safe even if they do not
     /// stop in time.
     pub async fn stop(mut self, patience: Duration) -> Result<(), StartError> {
+        if !self.core.is_stopping() {
+            self.core.modules.draining.drain(patience).await;
+        }
         self.refuse_new_work();
         if let Some(hooks) = self.core.entity_hooks() {
             let _ = tokio::time::timeout(patience, hooks.lifecycle.clone().stop()).await;

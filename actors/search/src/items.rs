@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// A document with its place.
 #[derive(Clone, PartialEq, Debug, Item)]
+#[item(frozen)]
 pub struct StoredDocument {
     /// The index and the id: [`key`].
     #[item(key)]

@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod client;
+pub mod effects;
 pub mod lifeline;
 pub mod outgoing;
 pub mod progress;

@@ -355,6 +355,7 @@ impl Modules {
         self,
         run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
+        crate::command::effects::register::<E>();
         self.add(Module::hosting(|builder| builder.effect(run)))
     }
 
@@ -365,6 +366,7 @@ impl Modules {
         run: impl AsyncFn(E, CallId) -> Result<T, String> + Send + Sync + 'static,
         answer: impl Fn(&str, E, Result<T, String>) -> Outgoing + Send + Sync + 'static,
     ) -> Self {
+        crate::command::effects::register::<E>();
         self.add(Module::hosting(|builder| builder.effect_with_answer(run, answer)))
     }
 

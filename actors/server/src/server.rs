@@ -561,12 +561,13 @@ impl Served {
         }
     }
 
-    /// Shuts down gracefully: refuses new requests, finishes those in flight, stops the vnodes and syncs the store.
+    /// Shuts down gracefully: finishes the steps, effects and requests in flight, stops the vnodes and syncs the store.
     pub async fn stop(self) -> Result<(), StartError> {
         let (timeout, clock) = (self.shutdown_timeout, self.node.core().clock.clone());
         let deadline = clock.moment() + timeout;
         let left = || deadline.saturating_sub(clock.moment()).max(timeout.min(LAST_STEPS_WITHIN));
 
+        self.node.core().modules.draining.drain(timeout).await;
         self.node.refuse_new_work();
         self.closing.send_replace(true);
         let empty = async {
@@ -574,7 +575,7 @@ impl Served {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        if tokio::time::timeout(self.shutdown_timeout, empty).await.is_err() {
+        if tokio::time::timeout(left(), empty).await.is_err() {
             let inside = self.state.door.inside();
             tracing::warn!(target: LOG_TARGET, inside, "requests were still under way after {timeout:?}");
         }

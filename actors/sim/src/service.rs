@@ -107,6 +107,11 @@ pub use ServiceClient as Face;
 
 /// The clients of a workload.
 pub trait Clients {
+    /// Runs once the cluster has formed, before the clients and the faults begin.
+    #[doc(hidden)]
+    fn prepare(&self, _: &Rc<World>) -> Later<()> {
+        Box::pin(async {})
+    }
     /// Starts the clients. They end when `stopped` is true.
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>>;
     /// Runs the final check after all faults have ended.

@@ -47,7 +47,8 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "ordered-writes",
                     "replication",
                     "search-details",
-                    "shared-settings"
+                    "shared-settings",
+                    "typed-values"
                 ])
         })
     });

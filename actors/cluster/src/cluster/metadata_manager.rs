@@ -21,6 +21,8 @@ use ringwork_core::cluster::metadata::{
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::gossip::spread::{Effects, GossipMessage, Peers, Spread, SpreadConfig, SpreadEffect};
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::features::TYPED_VALUES;
+use ringwork_core::internal::value;
 use ringwork_core::wire::codec;
 use ringwork_core::wire::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use ringwork_net::Channel;
@@ -284,7 +286,12 @@ impl MetadataManager {
         if let Err(error) = self.metadata.state(self.node.id, self.node.boot, &said) {
             tracing::error!(%error, "cannot publish the features of this node");
         }
-        let active = self.metadata.features_of_all(&waited_for(&self.state));
+        let members = waited_for(&self.state);
+        let active = self.metadata.features_of_all(&members);
+        value::set_earlier_readers(
+            !active.contains(TYPED_VALUES) && self.metadata.is_known_to_lack(TYPED_VALUES, &members),
+        );
+
         if self.metadata != **self.shared.metadata() {
             self.shared = SharedMetadata::of(Arc::new(self.metadata.clone()));
         }

@@ -88,7 +88,7 @@ pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
 
     let view = node.ring.load();
     let why = match view.incomplete().len() {
-        _ if node.is_stopping() => "it is stopping",
+        _ if node.is_stopping() || node.modules.draining.has_begun() => "it is stopping",
         _ if node.is_outside() => "it is in no cluster yet",
         _ if node.has_damage() => "it has damaged data",
         count @ 1.. => return Some(format!("{count} of its partitions may still lack writes")),

@@ -86,6 +86,8 @@ pub trait Reachable: Any + Send + Sync {
 pub struct Modules {
     /// The services by name. Set once, during the start.
     pub services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,
+    /// The steps and effects that a planned stop waits for.
+    pub draining: super::draining::Draining,
     /// The effects by name. Set once, during the start.
     pub effects: OnceLock<BTreeMap<&'static str, HostedEffect>>,
     /// The attempts of jobs that this node has made, those that failed, and the jobs that it has given up.

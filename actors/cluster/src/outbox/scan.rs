@@ -4,6 +4,7 @@
 use super::places::{Place, Places};
 use super::{WRITE_PAUSE, WRITE_TRIES, WRITE_WITHIN, attempt};
 use crate::context::backlog::Backlog;
+use crate::context::draining::Unfinished;
 use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
 use crate::partition::due_jobs::JobRole;
@@ -99,7 +100,9 @@ impl<V: Vnode> JobScan<V> {
 
     fn has_partition(&self) -> bool {
         let node = self.node();
-        !node.is_stopping() && node.ring.load().state().holder(self.partition) == Some(node.id)
+        !node.is_stopping()
+            && !node.modules.draining.has_begun()
+            && node.ring.load().state().holder(self.partition) == Some(node.id)
     }
 
     fn first_partition(&self, name: &JobName) -> Partition {
@@ -211,6 +214,11 @@ impl<V: Vnode> JobScan<V> {
     async fn begin(&self, name: JobName, place: Place) {
         let core = self.service.core();
         let (Some(outbox), Some(running)) = (V::OUTBOX, core.node.begin_attempt(V::SERVICE)) else { return };
+        let unfinished = core.node.modules.draining.count();
+        if core.node.modules.draining.has_begun() {
+            return;
+        }
+
         let request = by_majority(&self.service, &name);
         let claimed_ms = core.node.clock.wall_ms();
 
@@ -227,7 +235,7 @@ impl<V: Vnode> JobScan<V> {
 
         match written.reply.and_then(|reply| outbox.job_in_reply(reply)) {
             Some(job) => {
-                let attempt = carry_out(core.node.clone(), V::SERVICE, core.clone(), job, place);
+                let attempt = carry_out(core.node.clone(), V::SERVICE, core.clone(), job, place, unfinished);
                 spawn(attempt.map(|()| drop(running)));
             }
             // This replica or the first one has an old copy of the job. A read repairs that.
@@ -308,6 +316,7 @@ async fn carry_out(
     owner: Arc<dyn Reachable>,
     claimed: Job,
     mut place: Place,
+    unfinished: Unfinished,
 ) {
     if claimed.is_given_up() {
         owner.write(attempt::after_failure(&node, service, claimed)).await;
@@ -330,5 +339,6 @@ async fn carry_out(
         }
     };
     owner.write(attempt::concluded(&node, service, job, attempted)).await;
+    drop(unfinished);
     place.leave().await;
 }

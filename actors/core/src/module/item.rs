@@ -6,6 +6,7 @@
 
 pub mod field;
 pub mod fields;
+pub(crate) mod layout;
 pub mod order;
 pub mod record;
 pub(crate) mod value;
@@ -67,6 +68,12 @@ pub trait ItemFields: Item {
     fn move_counts(&mut self, unused_id: u64) {
         let _ = unused_id;
     }
+    /// The layouts of the fields, as records store them; `None` if they are not checked.
+    #[doc(hidden)]
+    fn layouts() -> Option<&'static [u8]> {
+        None
+    }
+
     /// Adds all fields.
     fn put_fields(&self, fields: &mut Fields) -> Result<(), WireError>;
     /// Takes its fields out; those that it does not know remain.
@@ -118,6 +125,7 @@ pub fn type_name<T: ?Sized>() -> String {
 pub fn serialize<I: ItemFields, S: Serializer>(item: &I, serializer: S) -> Result<S::Ok, S::Error> {
     let mut fields = Fields::default();
     item.put_fields(&mut fields).map_err(serde::ser::Error::custom)?;
+    fields.put_layouts(I::layouts());
     fields.serialize(serializer)
 }
 
@@ -125,6 +133,7 @@ pub fn serialize<I: ItemFields, S: Serializer>(item: &I, serializer: S) -> Resul
 #[doc(hidden)]
 pub fn deserialize<'de, I: ItemFields, D: Deserializer<'de>>(deserializer: D) -> Result<I, D::Error> {
     let mut fields = Fields::deserialize(deserializer)?;
+    fields.check_layouts(I::layouts()).map_err(serde::de::Error::custom)?;
     I::take_fields(&mut fields).map_err(serde::de::Error::custom)
 }
 

@@ -172,7 +172,7 @@ fn run<M: ItemModule, C: Command<M>>(
     let reply = command.run(items)?;
 
     // Earlier releases neither send nor read values with names.
-    let encode = if value::is_named(body) { value::encode_named } else { value::encode_message };
+    let encode = if value::is_named(body) { value::encode_named } else { value::compact::encode_message };
     encode(&reply).map_err(ItemsError::Unwritable)
 }
 
@@ -219,7 +219,7 @@ impl<I: ItemFields> ItemsCommand<I> {
         command: &C,
         asked_at: Stamp,
     ) -> Result<Self, ItemsError> {
-        let body = value::encode_message(command).map_err(ItemsError::Unwritable)?.into();
+        let body = value::compact::encode_message(command).map_err(ItemsError::Unwritable)?.into();
         Ok(Self::Run { key: key.into(), name: C::NAME.to_owned(), body, asked_at, is_again: false })
     }
 

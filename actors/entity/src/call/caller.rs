@@ -245,6 +245,11 @@ impl Caller {
             .map_err(|outdated| EntityError::before_upgrade("workflows", &outdated))
     }
 
+    pub(crate) fn require_migrations(&self) -> Result<(), EntityError> {
+        self.support(ringwork_core::internal::features::TYPED_VALUES)
+            .map_err(|outdated| EntityError::before_upgrade("migrations and repairs of elements", &outdated))
+    }
+
     pub(crate) fn require_archive(&self) -> Result<(), EntityError> {
         self.support(placement::ARCHIVE_FEATURE)
             .map_err(|outdated| EntityError::before_upgrade("archives and repairs", &outdated))
@@ -325,8 +330,12 @@ impl Caller {
         request: Request,
         within: Duration,
     ) -> Result<T, Fault> {
+        Ok(codec::decode(&self.encoded_answer(to, request, within).await?)?)
+    }
+
+    pub(crate) async fn encoded_answer(&self, to: NodeId, request: Request, within: Duration) -> Answer {
         let answer = timeout(within, self.begin(to, request, within)).await;
-        Ok(codec::decode(&answer.ok().and_then(Result::ok).ok_or(Fault::NoAnswer)??)?)
+        answer.ok().and_then(Result::ok).ok_or(Fault::NoAnswer)?
     }
 
     fn search(&self, group: GroupId) -> MutexGuard<'_, Search> {

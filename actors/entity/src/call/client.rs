@@ -1,7 +1,7 @@
 //! How a program calls entities, and follows their events.
 
 use crate::call::caller::{Caller, WITHIN};
-use crate::call::encoding::encode;
+use crate::call::encoding;
 use crate::call::entity::{Entity, Message, Target, Value};
 use crate::call::inner_calls::{Begun, Digests, Origin};
 use crate::call::protocol::{Call, Guest, Identity, Purpose, Task, Visit};
@@ -10,7 +10,7 @@ use crate::error::EntityError;
 use crate::store::disk::GroupId;
 use crate::store::rows::Address;
 use futures_util::future::BoxFuture;
-use ringwork_core::module::entries::decode;
+use ringwork_core::internal::value;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::guest;
 use ringwork_http::visitors::Visitor;
@@ -21,7 +21,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Receipts are kept for longer than this.
 pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
@@ -77,6 +76,15 @@ impl Key {
         Self { caller, origin: None, address: Ok(address) }
     }
 
+    /// A call of `M` whose arguments are encoded already.
+    pub(crate) fn with_arguments<M: Message>(
+        self,
+        arguments: Result<Vec<u8>, EntityError>,
+    ) -> Request<M::Reply> {
+        let request = self.request(M::NAME, M::WRITES, arguments);
+        Request { takes_context: M::TAKES_CONTEXT, is_declined: M::is_declined, ..request }
+    }
+
     /// A call whose reply stays encoded, unless the caller names its type.
     pub(crate) fn request<R>(
         self,
@@ -87,7 +95,7 @@ impl Key {
         let Self { caller, origin, address } = self;
         let call = address.and_then(|address| {
             let arguments = arguments?;
-            EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
+
             let identity = if writes { Identity::Call(caller.new_id()) } else { Identity::Read };
             Ok(Call::new(address, method.to_owned(), arguments.into(), identity))
         });
@@ -101,8 +109,7 @@ impl Target for Key {
     type Output<R> = Request<R>;
 
     fn take<M: Message>(self, message: M) -> Request<M::Reply> {
-        let request = self.request(M::NAME, M::WRITES, encode(&message));
-        Request { takes_context: M::TAKES_CONTEXT, is_declined: M::is_declined, ..request }
+        self.with_arguments::<M>(encoding::arguments(&message))
     }
 }
 
@@ -310,7 +317,7 @@ impl<R: Value> Request<R> {
         }
 
         let (encoded, place) = sent?;
-        let reply = decode(&encoded).map_err(|error| {
+        let reply = value::read(&encoded).map_err(|error| {
             tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
             format!("the reply cannot be read; has its type changed? {error}")
         });

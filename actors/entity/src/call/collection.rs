@@ -3,6 +3,7 @@
 //! The macro does not see the struct, so all happens through serde. In the state a collection is only a [`Handle`].
 //! Decoding the state connects it with the key's rows, and encoding it collects the changes: see [`scope`].
 
+mod conversion;
 mod elements;
 mod handle;
 mod log;
@@ -10,7 +11,11 @@ mod map;
 pub(crate) mod scope;
 #[cfg(test)]
 mod tests;
+mod untyped;
 
+pub use conversion::Collection;
+pub(crate) use conversion::{load, load_given};
 pub(crate) use handle::{Handle, Shape};
 pub use log::Log;
 pub use map::Map;
+pub(crate) use untyped::{Untyped, change_collections};

@@ -4,6 +4,7 @@ use crate::call::caller::Caller;
 use crate::call::client::Entities;
 use crate::call::encoding::check_nesting;
 use crate::call::entity::{Entity, RunCall, TimerCall};
+use crate::call::growth;
 use crate::call::inner_calls::Origin;
 use crate::call::protocol::Call;
 use crate::error::EntityError;
@@ -22,7 +23,6 @@ use std::time::Duration;
 
 const EVENT_BYTES_MAX: usize = 64 * 1024;
 /// For the events, timers, messages and effects of one call together.
-const EFFECTS_MAX: usize = 1000;
 const EFFECTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 const PERIOD_MIN: Duration = Duration::from_millis(10);
 
@@ -41,7 +41,8 @@ pub(crate) enum Schedule {
     /// After the earlier messages to its key. Later ones may pass it if it keeps failing, unless it is strict.
     Ordered,
     Strict,
-    Repeating(Beat),
+    /// With the time of the first beat as it was given, which may be long ago.
+    Repeating(Beat, u64),
     /// It starts a workflow of this entity.
     Run(&'static str),
     /// It only names a run.
@@ -186,7 +187,7 @@ impl Context {
         let admitted = sized.and_then(|(effect, bytes)| {
             self.bytes += bytes;
             let count = self.effects.events.len() + self.effects.jobs.len() + 1;
-            EntityError::limit("events, timers, messages and effects in one call", count, EFFECTS_MAX)?;
+            growth::EFFECTS.check(count)?;
             EntityError::limit(
                 "bytes of events, timers, messages and effects",
                 self.bytes,
@@ -268,6 +269,8 @@ impl Context {
 
     /// Like [`Self::set_interval`], with the time of the first beat in milliseconds since 1970. Beats that are
     /// over already are left out, so 0 and a day is each midnight in UTC.
+    ///
+    /// Setting the same schedule again changes nothing, so a method can do that in each call.
     pub fn set_interval_at(&mut self, name: &str, first_ms: u64, period: Duration, call: TimerCall) {
         let period_ms = period.as_millis() as u64;
         if period < PERIOD_MIN || Duration::from_millis(period_ms) != period {
@@ -278,12 +281,12 @@ impl Context {
         }
 
         let over = self.now_ms.saturating_sub(first_ms).div_ceil(period_ms);
-        let first_ms = first_ms.saturating_add(over.saturating_mul(period_ms));
-        let delay = Duration::from_millis(first_ms.saturating_sub(self.now_ms));
+        let due_ms = first_ms.saturating_add(over.saturating_mul(period_ms));
+        let delay = Duration::from_millis(due_ms.saturating_sub(self.now_ms));
         self.change_timer(
             name,
             Some((delay, call.0)),
-            Schedule::Repeating(Beat { due_ms: first_ms, period_ms }),
+            Schedule::Repeating(Beat { due_ms, period_ms }, first_ms),
         );
     }
 
@@ -369,7 +372,7 @@ impl Context {
             let delay = Duration::from_millis(job.due_ms().unwrap_or(u64::MAX) - self.now_ms);
             let receiver = format!("{}/{}", action.service, String::from_utf8_lossy(&action.key));
             match (timer, schedule) {
-                (Some(timer), Schedule::Repeating(beat)) => {
+                (Some(timer), Schedule::Repeating(beat, _)) => {
                     format!(
                         "timer {timer} in {delay:?} every {:?} {call}",
                         Duration::from_millis(beat.period_ms)

@@ -4,6 +4,8 @@ use crate::call::caller::Caller;
 use crate::call::protocol::{Fault, Read, Request, Scan, Scanned, Task};
 use crate::error::EntityError;
 use crate::store::disk::GroupId;
+use crate::store::indexes::UNINDEXED_MAX;
+use futures_util::FutureExt;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,18 +25,25 @@ fn likely_share(most: usize, groups: usize, of_all: usize) -> usize {
     (even + 2 * even.isqrt() + 2).min(most)
 }
 
+/// The result of a scan.
+pub(crate) struct Covered {
+    pub(crate) rows: Vec<Blob>,
+    /// The keys whose terms could not be computed.
+    pub(crate) unindexed: BTreeSet<String>,
+}
+
 /// It sees all calls that have ended before it.
 pub(crate) async fn scan(
     caller: &Arc<Caller>,
     scan: &Scan,
     within: Duration,
-) -> Result<Vec<Blob>, EntityError> {
+) -> Result<Covered, EntityError> {
     let (layout, within) = caller.layout_within(within).await?;
     let (deadline, of_all) = (caller.node.clock.moment() + within, layout.count);
-    let (rows, cuts) =
+    let (covered, cuts) =
         gather(caller, scan, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
-    if !cuts.iter().any(|cut| rows.contains(cut)) {
-        return Ok(rows);
+    if !cuts.iter().any(|cut| covered.rows.contains(cut)) {
+        return Ok(covered);
     }
 
     let left = deadline.saturating_sub(caller.node.clock.moment());
@@ -47,12 +56,13 @@ async fn gather(
     scan: &Scan,
     within: Duration,
     share: &(dyn Fn(usize) -> usize + Sync),
-) -> Result<(Vec<Blob>, Vec<Blob>), EntityError> {
+) -> Result<(Covered, Vec<Blob>), EntityError> {
     let begun = caller.node.clock.moment();
     let elapsed = || caller.node.clock.moment().saturating_sub(begun);
     let (mut open, mut rows, mut patience) =
         (BTreeSet::from_iter(caller.layout().await?.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
     let mut cuts = Vec::new();
+    let mut unindexed = BTreeSet::new();
 
     loop {
         caller.require_upgrade("queries")?;
@@ -65,7 +75,7 @@ async fn gather(
         let requests = Vec::from_iter(by_route.into_iter().map(|((leader, to), groups)| {
             let most = share(groups.len());
             let request = Request::Scan { leader, groups, within: time, scan: Scan { most, ..scan.clone() } };
-            caller.ask_node::<Scanned>(to, request, time).map_ok(move |scanned| (scanned, most))
+            caller.encoded_answer(to, request, time).map(move |answer| Ok((Scanned::decode(&answer?)?, most)))
         }));
         let (mut answers, mut unbuilt) = (stream::iter(requests).buffer_unordered(REQUESTS_AT_A_TIME), None);
         while let Some(answer) = answers.next().await {
@@ -77,6 +87,7 @@ async fn gather(
                     rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });
                     rows.truncate(scan.most);
                     unbuilt = unbuilt.or(scanned.unbuilt);
+                    unindexed.extend(scanned.unindexed);
                 }
                 Err(Fault::Error(error)) => return Err(error),
                 Err(Fault::NoAnswer) => patience = 2 * time,
@@ -84,7 +95,13 @@ async fn gather(
             }
         }
 
-        let Some(group) = open.first() else { return Ok((rows, cuts)) };
+        if unindexed.len() > UNINDEXED_MAX {
+            return Err(EntityError::Refused(format!(
+                "the terms of more than {UNINDEXED_MAX} keys of {} cannot be computed; 'doctor' says why",
+                scan.entity
+            )));
+        }
+        let Some(group) = open.first() else { return Ok((Covered { rows, unindexed }, cuts)) };
         let left = within.saturating_sub(elapsed() + RETRY_PAUSE);
         if left.is_zero() || unbuilt.is_some() && elapsed() >= BUILD_AWAITED_FOR {
             let late = || format!("group {group} has no leader that answers in time");

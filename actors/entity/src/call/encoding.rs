@@ -1,58 +1,68 @@
 //! Encodes users' values within a limit on their depth. A stack overflow would end the node, and then the next leader.
 
 use crate::error::EntityError;
-use ringwork_core::module::entries;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
-use std::io::{self, Write};
+use ringwork_core::internal::value::{self, EncodeError, Readers};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) use value::{JSON_PREFIX, NAMED_PREFIX};
 
 /// JSON parsers take 128 levels, and answers add a few.
 const NESTING_MAX: usize = 100;
-const STACK_BYTES_MAX: usize = 512 * 1024;
-/// Precedes MessagePack in what [`encode`] returns.
-pub(crate) const NAMED_PREFIX: &[u8] = b"\xff\0pack\0";
+const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
+/// JSON takes more room for the same arguments.
+const WRITTEN_BYTES_MAX: usize = 8 * ARGUMENT_BYTES_MAX;
 
-/// The serializer has no limit on depth, but it writes something at each level. So its output can stop it.
-struct Output(Vec<u8>);
-
-impl Write for Output {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // `self` is on the stack where the serializer began.
-        if (&raw const *self).addr().abs_diff((&raw const bytes).addr()) > STACK_BYTES_MAX {
-            return Err(io::ErrorKind::OutOfMemory.into());
+impl From<EncodeError> for EntityError {
+    fn from(error: EncodeError) -> Self {
+        match error {
+            EncodeError::Unwritable(_) => Self::Failed(error.to_string()),
+            _ => Self::Wrong(error.to_string()),
         }
-        self.0.write(bytes)
     }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn too_deep() -> EntityError {
-    EntityError::Wrong(format!("a value is nested too deeply: up to {NESTING_MAX} levels are allowed"))
 }
 
 /// With the names of fields, and without checking that it can be read back.
 pub(crate) fn named(value: &impl Serialize) -> Result<Vec<u8>, EntityError> {
-    let mut output = Output(NAMED_PREFIX.to_vec());
-    match rmp_serde::encode::write_named(&mut output, value) {
-        Ok(()) => Ok(output.0),
-        Err(rmp_serde::encode::Error::InvalidValueWrite(_)) => Err(too_deep()),
-        Err(error) => Err(EntityError::Failed(format!("a value cannot be encoded: {error}"))),
-    }
+    Ok(value::encode_unchecked(value, NESTING_MAX)?)
 }
 
 pub(crate) fn check_nesting(value: &impl Serialize) -> Result<(), EntityError> {
-    let bytes = named(value)?;
-    let mut reader = rmp_serde::Deserializer::from_read_ref(&bytes[NAMED_PREFIX.len()..]);
-    reader.set_max_depth(NESTING_MAX + 1);
-    IgnoredAny::deserialize(&mut reader).map(drop).map_err(|_| too_deep())
+    named(value).map(drop)
 }
 
 pub(crate) fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Vec<u8>, EntityError> {
-    check_nesting(value)?;
-    entries::encode(value).map_err(|error| EntityError::Wrong(error.to_string()))
+    Ok(value::encode_for(Readers::Members, value, NESTING_MAX)?)
+}
+
+/// For a state or an element.
+pub(crate) fn encode_stored<T: Serialize + DeserializeOwned + 'static>(
+    value: &T,
+) -> Result<Vec<u8>, EntityError> {
+    Ok(value::encode_for(Readers::Operators, value, NESTING_MAX)?)
+}
+
+/// The arguments of a call from Rust.
+pub(crate) fn arguments<M: Serialize + DeserializeOwned + 'static>(
+    message: &M,
+) -> Result<Vec<u8>, EntityError> {
+    let encoded = encode(message)?;
+    EntityError::limit("bytes of arguments", encoded.len(), ARGUMENT_BYTES_MAX)?;
+    Ok(encoded)
+}
+
+/// The arguments of a request, which serde has read from `json` as `message`. The leader gets the same JSON, because
+/// a type need not write all that it reads: think of a password with `#[serde(skip_serializing)]`.
+pub(crate) fn arguments_as_written(message: &impl Serialize, json: &[u8]) -> Result<Vec<u8>, EntityError> {
+    // Shorter JSON cannot reach a limit.
+    if json.len() > NESTING_MAX {
+        match value::encode_unchecked(message, NESTING_MAX) {
+            Err(EncodeError::Unwritable(_)) => {}
+            encoded => EntityError::limit("bytes of arguments", encoded?.len(), ARGUMENT_BYTES_MAX)?,
+        }
+        EntityError::limit("bytes of arguments as JSON", json.len(), WRITTEN_BYTES_MAX)?;
+    }
+    Ok([JSON_PREFIX, json].concat())
 }
 
 #[cfg(test)]
@@ -66,7 +76,7 @@ mod tests {
             |levels| &*Box::leak(Box::new((0..levels).fold(Value::Null, |inner, _| vec![inner].into())));
         assert!(encode(nested(NESTING_MAX)).is_ok());
         for levels in [NESTING_MAX + 1, 100_000] {
-            assert_eq!(encode(nested(levels)), Err(too_deep()));
+            assert_eq!(encode(nested(levels)), Err(EncodeError::TooDeep(NESTING_MAX).into()));
         }
     }
 }

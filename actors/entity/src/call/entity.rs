@@ -1,10 +1,12 @@
 //! The traits that `#[entity]` implements.
 
 use crate::call::fields::storable;
+use crate::call::growth;
 use crate::error::{EntityError, panic_text};
 use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
 use crate::store::runs::EFFECT_PREFIX;
+use ringwork_core::internal::layout;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
@@ -14,8 +16,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-
-const TERMS_MAX: usize = 100;
 
 /// What can be an argument or a reply.
 #[diagnostic::on_unimplemented(
@@ -55,6 +55,10 @@ pub trait Entity: Sized + 'static {
     #[doc(hidden)]
     const INDEXES: &'static [Index] = &[];
 
+    /// Its functions with `#[convert(elements = …)]`, the lowest version first.
+    #[doc(hidden)]
+    const ELEMENT_CONVERSIONS: &'static [ElementConversion] = &[];
+
     /// The same type. A bound on it gives one error for a missing derive, where a bound on `Self` gives many.
     #[doc(hidden)]
     type State: State;
@@ -70,6 +74,12 @@ pub trait Entity: Sized + 'static {
     fn convert(version: u32, encoded: &[u8]) -> Option<Result<Self::State, WireError>> {
         let _ = (version, encoded);
         None
+    }
+
+    /// Assigns each of [`Self::ELEMENT_CONVERSIONS`] to the collection in its field.
+    #[doc(hidden)]
+    fn assign_conversions(state: &Self::State) {
+        let _ = state;
     }
 
     /// Calls [`Index::add_terms`] for each index.
@@ -90,21 +100,59 @@ pub trait Entity: Sized + 'static {
     }
 }
 
+/// Reads an element as its old type, and returns it in the present one.
+type ConvertElement = fn(&[u8]) -> Result<Box<dyn Any>, WireError>;
+
+/// A function with `#[convert(elements = …)]`, without its types.
+pub struct ElementConversion {
+    pub(crate) field: &'static str,
+    /// The last version that it takes.
+    pub(crate) from: u32,
+    pub(crate) convert: ConvertElement,
+}
+
+impl ElementConversion {
+    /// For the collection at this path in the state.
+    pub const fn new(field: &'static str, from: u32, convert: ConvertElement) -> Self {
+        Self { field, from, convert }
+    }
+
+    /// Decodes an element, and passes it to an author's function.
+    pub fn apply<Old: DeserializeOwned, New: 'static>(
+        encoded: &[u8],
+        function: fn(Old) -> New,
+    ) -> Result<Box<dyn Any>, WireError> {
+        Ok(Box::new(function(ringwork_core::module::entries::decode(encoded)?)))
+    }
+}
+
 /// A method with `#[index]`, without its types.
 #[derive(Clone, Copy)]
 pub struct Index {
     pub(crate) name: &'static str,
-    definition: &'static str,
+    definition: fn() -> u32,
 }
 
 impl Index {
-    /// `definition` has all that is known to change its terms: its version, the entity's last conversion, and the type.
-    pub const fn new(name: &'static str, definition: &'static str) -> Self {
+    /// `definition` returns what [`Self::define`] has computed.
+    pub const fn new(name: &'static str, definition: fn() -> u32) -> Self {
         Self { name, definition }
     }
 
+    /// A hash of all that is known to change the terms: `versions` has that of the index and the entity's last
+    /// conversion, and `spelling` the type `T` as it is written in the source.
+    pub fn define<T: Ordered>(versions: &str, spelling: &str) -> u32 {
+        // An alias can change while its spelling stays. Other indexes keep the hash that earlier releases have stored.
+        let real = std::any::type_name::<T>();
+        let is_spelled_out =
+            layout::words_of(spelling).eq(layout::words_of(real)) && !layout::has_own_order(real);
+        let hidden_type = if is_spelled_out { String::new() } else { layout::ordered_type::<T>() };
+
+        xxhash_rust::xxh3::xxh3_64(format!("{versions} {spelling}{hidden_type}").as_bytes()) as u32
+    }
+
     fn definition(self) -> u32 {
-        xxhash_rust::xxh3::xxh3_64(self.definition.as_bytes()) as u32
+        (self.definition)()
     }
 
     pub(crate) fn id(self) -> IndexId {
@@ -140,7 +188,8 @@ impl Index {
         found.dedup();
 
         let longest = found.iter().map(Vec::len).max().unwrap_or(0);
-        EntityError::limit("terms of one key", found.len(), TERMS_MAX)
+        growth::TERMS
+            .check(found.len())
             .and_then(|()| EntityError::limit("bytes in a term", longest, KEY_BYTES_MAX))
             .map_err(|error| EntityError::Wrong(format!("the index {} has {error}", self.name)))?;
 

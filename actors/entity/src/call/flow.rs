@@ -7,19 +7,19 @@ pub(crate) mod execution;
 pub(crate) mod host;
 pub(crate) mod journal;
 
-use crate::call::collection::scope::Pass;
+use crate::call::collection::load;
 use crate::call::context::shared_value;
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Message, Recipient, Target, Value};
-use crate::call::state;
 use crate::store::runs::AwaitKind;
 use awaits::StepRules;
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, join_all};
 use host::{KeyState, Outbound};
 use journal::{Claim, Journal};
+use ringwork_core::internal::value::{self, Note};
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::decode;
+use ringwork_core::module::item::type_name;
 use ringwork_core::wire::blob::Blob;
 use std::any::Any;
 use std::cell::Cell;
@@ -67,7 +67,7 @@ impl Workflow {
     pub const fn of<S: Start>(name: &'static str, version: u32) -> Self {
         let begin = |journal: Rc<Journal>, arguments: Blob| -> LocalBoxFuture<'static, ()> {
             Box::pin(async move {
-                match decode::<S>(&arguments) {
+                match value::read::<S>(&arguments) {
                     Ok(start) => drop(start.run(&Flow { journal, entity: PhantomData }).await),
                     Err(why) => journal.stop(format!(
                         "its arguments cannot be read: {why}. Keep their types, and make a new one an `Option`"
@@ -122,7 +122,7 @@ impl Target for FlowKey {
             writes: M::WRITES,
             new_state: || Box::<<M::Entity as Entity>::State>::default(),
             apply: |arguments, state, context| {
-                let reply = decode::<M>(arguments).ok()?.apply(state, context)?;
+                let reply = value::read::<M>(arguments).ok()?.apply(state, context)?;
                 Some((encode(&reply).ok()?.into(), M::is_declined(&reply)))
             },
         });
@@ -179,6 +179,15 @@ fn in_ms(time: Duration) -> u64 {
 
 fn recordable(value: &impl Value) -> Result<Blob, String> {
     encode(value).map(Blob::from).map_err(|error| format!("its result cannot be recorded: {error}"))
+}
+
+/// For a result of the author's type. If a later program cannot read it, the error can name both types.
+fn recordable_with_type<T: Value>(value: &T) -> Result<Blob, String> {
+    let mut encoded = Vec::from(recordable(value)?.0);
+    if !encoded.is_empty() {
+        Note::Type.add(&mut encoded, &type_name::<T>());
+    }
+    Ok(encoded.into())
 }
 
 impl<E: Entity> Flow<E> {
@@ -239,8 +248,9 @@ impl<E: Entity> Flow<E> {
         let chosen = rules.clone();
         let running = async move {
             let (claim, work) = (&claim, &work);
-            let attempt =
-                |id| async move { Ok(claim.or_stop(recordable(&work(id).await?)).await) }.boxed_local();
+            let attempt = |id| {
+                async move { Ok(claim.or_stop(recordable_with_type(&work(id).await?)).await) }.boxed_local()
+            };
             Ok(claim.decoded(claim.step(chosen.get(), &attempt).await?).await)
         };
         FlowStep { running: Box::pin(running), rules, output: Result::ok }
@@ -284,7 +294,7 @@ impl<E: Entity> Flow<E> {
         value: impl Fn(&E::State) -> T,
     ) -> impl Future<Output = T> {
         let claim = self.claim(name, AwaitKind::Read);
-        async move { claim.decoded(claim.read(&|| recordable(&self.with_state(&value)?)).await).await }
+        async move { claim.decoded(claim.read(&|| recordable_with_type(&self.with_state(&value)?)).await).await }
     }
 
     /// Awaits two things at once. Each can be an `async` block with several awaits.
@@ -309,13 +319,12 @@ impl<E: Entity> Flow<E> {
             }
         };
 
-        let pass = access.enter(Pass::Read);
-        let (entity, _) =
-            state::read::<E>(stored.as_deref(), self.key()).map_err(|error| error.to_string())?;
-        drop(pass);
-        match (catch_unwind(AssertUnwindSafe(|| read(&entity))), access.take_failure()) {
+        let load_and_read = || load::<E>(stored.as_deref(), &access).map(|(entity, _)| read(&entity));
+        match (catch_unwind(AssertUnwindSafe(load_and_read)), access.take_failure()) {
             (_, Some(failure)) => Err(failure.to_string()),
-            (value, None) => Ok(value.unwrap_or_else(|panic| resume_unwind(panic))),
+            (value, None) => {
+                value.unwrap_or_else(|panic| resume_unwind(panic)).map_err(|error| error.to_string())
+            }
         }
     }
 }

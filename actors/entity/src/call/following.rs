@@ -8,7 +8,7 @@ use crate::call::subscription::Subscription;
 use crate::error::EntityError;
 use crate::store::rows::Address;
 use futures_util::future::BoxFuture;
-use ringwork_core::module::entries::decode;
+use ringwork_core::internal::value;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::guest::Guest;
 use ringwork_http::visitors::quota::Quota;
@@ -107,7 +107,7 @@ impl<R: Value> Watcher<R> {
         };
         let read = subscription.next().await?;
         let Content::Reply(reply) = &read.observed.content else { return Err(unwatchable()) };
-        Ok(decode(reply)?)
+        value::read(reply).map_err(|why| EntityError::Failed(format!("the reply cannot be read: {why}")))
     }
 }
 

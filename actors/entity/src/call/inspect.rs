@@ -69,20 +69,33 @@ pub(crate) struct ShownElement {
     pub(crate) value: Value,
 }
 
+/// An operator's change of one element.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ElementRepair {
+    pub(crate) field: String,
+    /// The key in a map, or the number in a log.
+    pub(crate) element: String,
+    /// `None` removes it.
+    pub(crate) json: Option<String>,
+    pub(crate) is_dry: bool,
+}
+
+/// The collection in a field of a stored state.
+pub(crate) fn handle_at(stored: &[u8], field: &str) -> Result<Handle, EntityError> {
+    let all = collections(&state::shown(stored), "");
+    all.iter().find(|(path, _)| path == field).map(|(_, handle)| *handle).ok_or_else(|| {
+        let known = Vec::from_iter(all.iter().map(|(path, _)| path).take(20));
+        EntityError::Wrong(format!("the key has no rows for {:?}; it has some for {known:?}", quoted(field)))
+    })
+}
+
 /// The keys of a map are shown as bytes unless `access` has decoded it.
 pub(crate) fn page(
     access: &Access,
     stored: &[u8],
     wanted: WantedElements,
 ) -> Result<ElementPage, EntityError> {
-    let all = collections(&state::shown(stored), "");
-    let Some((_, handle)) = all.iter().find(|(field, _)| *field == wanted.field) else {
-        let (field, known) =
-            (quoted(&wanted.field), Vec::from_iter(all.iter().map(|(field, _)| field).take(20)));
-        return Err(EntityError::Wrong(format!(
-            "the key has no rows for {field:?}; it has some for {known:?}"
-        )));
-    };
+    let handle = handle_at(stored, &wanted.field)?;
     let show: Option<ShowKey> = match handle.shape {
         Shape::Log => Some(|key| whole::<u64>(key).map(Value::from)),
         Shape::Map => {

@@ -1,10 +1,14 @@
 //! Runs a method on bytes. Each call decodes the state anew, so an error or a panic leaves nothing to undo.
 
+pub(crate) mod maintenance;
+
+use crate::call::collection::load;
 use crate::call::collection::scope::{Access, Collected, Pass};
 use crate::call::context::{Context, Effects};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
 use crate::call::flow::Workflow;
+use crate::call::growth::{self, NearLimit};
 use crate::call::protocol::{EVENTS, Guest, Replacement};
 use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
@@ -14,15 +18,13 @@ use crate::store::jobs::Beat;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use ringwork_core::module::entries::decode;
+use ringwork_core::internal::value;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
 use std::any::{Any, TypeId};
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-
-const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A message with the call of its method.
 pub trait Handle: Message {
@@ -69,7 +71,7 @@ impl Guarding<'_> {
     /// Decodes the state once, and asks the guard about each visitor.
     pub fn ask<E: Entity>(self, guard: fn(&E::State, &Context) -> bool) -> Result<Vec<bool>, EntityError> {
         let Self(Input { stored, mut context, access, .. }, guests) = self;
-        let (entity, _) = read::<E>(stored.as_deref(), &access)?;
+        let (entity, _) = load::<E>(stored.as_deref(), &access)?;
         let is_allowed = |Guest(visitor): &Guest| {
             context.visitor = visitor.clone();
             visitor.is_some() && guard(&entity, &context)
@@ -93,6 +95,9 @@ pub(crate) struct Outcome {
     pub(crate) effects: Effects,
     /// For the call of a repeating timer.
     pub(crate) next_beat: Option<Beat>,
+    pub(crate) near_limit: Option<NearLimit>,
+    /// Whether the key should be converted in the background.
+    pub(crate) needs_migration: bool,
 }
 
 /// What a method runs on.
@@ -103,6 +108,7 @@ pub(crate) struct Input {
     pub(crate) access: Rc<Access>,
 }
 
+type Check = fn(&[u8]) -> Result<(), String>;
 type Running = LocalBoxFuture<'static, Result<Outcome, EntityError>>;
 
 /// A method without its types.
@@ -113,6 +119,9 @@ pub struct Method {
     pub(crate) is_async: bool,
     pub(crate) takes_context: bool,
     pub(crate) allow: &'static Allow,
+    /// These only decode what was stored for the method.
+    pub(crate) check_arguments: Check,
+    pub(crate) check_reply: Check,
     begin: fn(Input) -> Running,
 }
 
@@ -130,6 +139,9 @@ pub(crate) struct Kind {
     pub(crate) elements: Method,
     pub(crate) terms: Method,
     pub(crate) events: Method,
+    pub(crate) migrate: Method,
+    pub(crate) repair_element: Method,
+    pub(crate) examine: maintenance::Examine,
     pub(crate) presence: Option<TellPresence>,
     pub(crate) workflows: &'static [Workflow],
     pub(crate) type_id: TypeId,
@@ -143,11 +155,27 @@ pub(crate) const SET: &str = "\0set";
 pub(crate) const PUT: &str = "\0put";
 pub(crate) const DELETE: &str = "\0delete";
 pub(crate) const ELEMENTS: &str = "\0elements";
+pub(crate) const REPAIR_ELEMENT: &str = "\0element";
+pub(crate) const MIGRATE: &str = "#[convert]";
 const TERMS: &str = "#[index]";
+
+/// Whether an operator changes a key with this call.
+pub(crate) fn is_repair(method: &str) -> bool {
+    method.starts_with('\0') && [SET, PUT, DELETE, REPAIR_ELEMENT].contains(&method)
+}
 
 impl Method {
     const fn built_in(name: &'static str, writes: bool, begin: fn(Input) -> Running) -> Self {
-        Self { name, writes, is_async: false, takes_context: false, allow: &Allow::Nobody, begin }
+        Self {
+            name,
+            writes,
+            is_async: false,
+            takes_context: false,
+            allow: &Allow::Nobody,
+            check_arguments: |_| Ok(()),
+            check_reply: |_| Ok(()),
+            begin,
+        }
     }
 
     /// It only has a guard. The leader reads the events itself.
@@ -168,10 +196,8 @@ impl Method {
     pub(crate) const fn set<E: Entity>() -> Self {
         let begin = |Input { stored, arguments, access, .. }| -> Running {
             Box::pin(async move {
-                let json = inspect::with_present_handles(&arguments, &stored.unwrap_or_default())?;
-                let pass = access.enter(Pass::Read);
-                let given = state::given::<E::State>(&json)?;
-                drop(pass);
+                let json = inspect::with_present_handles(&arguments, stored.as_deref().unwrap_or_default())?;
+                let given = collection::load_given::<E>(&json, stored.as_deref(), &access)?;
                 changed::<E>(&given, &[], None, &access)
             })
         };
@@ -190,7 +216,7 @@ impl Method {
                     _ if is_kept => {}
                     None => outcome.effects.deletes = true,
                     Some(state) => {
-                        outcome.terms = terms_of::<E>(&read::<E>(Some(&state), &access)?.0)?;
+                        outcome.terms = terms_of::<E>(&load::<E>(Some(&state), &access)?.0)?;
                         (outcome.state, access.collected.borrow_mut().created) =
                             (Some(state.to_vec()), collections);
                     }
@@ -205,7 +231,7 @@ impl Method {
     pub(crate) const fn export<E: Entity>() -> Self {
         let begin = |Input { stored, access, .. }| -> Running {
             Box::pin(async move {
-                let (entity, _) = read::<E>(stored.as_deref(), &access)?;
+                let (entity, _) = load::<E>(stored.as_deref(), &access)?;
                 let _pass = access.enter(Pass::Export);
                 let json = serde_json::to_vec(&entity)
                     .map_err(|error| EntityError::Failed(format!("it has no JSON: {error}")))?;
@@ -233,7 +259,10 @@ impl Method {
     pub(crate) const fn elements<E: Entity>() -> Self {
         let begin = |input: Input| -> Running {
             Box::pin(async move {
-                let _ = read::<E>(input.stored.as_deref(), &input.access);
+                let _ = std::panic::catch_unwind(AssertUnwindSafe(|| {
+                    load::<E>(input.stored.as_deref(), &input.access).is_ok()
+                }));
+                input.access.take_failure();
                 (Self::ELEMENTS.begin)(input).await
             })
         };
@@ -246,7 +275,7 @@ impl Method {
             Box::pin(async move {
                 let Some(stored) = stored else { return Ok(Outcome::default()) };
                 Ok(Outcome {
-                    terms: terms_of::<E>(&read::<E>(Some(&stored), &access)?.0)?,
+                    terms: terms_of::<E>(&load::<E>(Some(&stored), &access)?.0)?,
                     ..Outcome::default()
                 })
             })
@@ -263,6 +292,8 @@ impl Method {
             is_async: M::IS_ASYNC,
             takes_context: M::TAKES_CONTEXT,
             allow: &M::ALLOW,
+            check_arguments: |stored| value::read::<M>(stored).map(drop),
+            check_reply: |stored| value::read::<M::Reply>(stored).map(drop),
             begin,
         }
     }
@@ -287,17 +318,11 @@ impl Method {
             let collected = access.collected.take();
             outcome.collected =
                 (had_collections || !collected.created.is_empty()).then(|| Box::new(collected));
+            outcome.near_limit = access.near_limit.get();
+            outcome.needs_migration = access.needs_migration.get();
             Ok(outcome)
         })
     }
-}
-
-fn read<'a, E: Entity>(
-    stored: Option<&'a [u8]>,
-    access: &Rc<Access>,
-) -> Result<(E::State, Option<&'a [u8]>), EntityError> {
-    let _pass = access.enter(Pass::Read);
-    state::read::<E>(stored, access.address.key())
 }
 
 fn terms_of<E: Entity>(entity: &E::State) -> Result<Terms, EntityError> {
@@ -317,22 +342,36 @@ fn changed<E: Entity>(
     let _pass = access.enter(Pass::Write);
     let state =
         state::after_call(entity, before, stored)?.map(|after| state::with_version(E::VERSION, after));
+
+    access.measure(growth::STATE_BYTES, state.as_ref().map_or(0, Vec::len));
+    if !E::INDEXES.is_empty() {
+        access.measure(growth::TERMS, terms.most_of_one_index());
+    }
     Ok(Outcome { state, terms, ..Outcome::default() })
 }
 
+/// What this program knows of a stored state that has its own version.
+fn before_call(
+    entity: &impl serde::Serialize,
+    stored: Option<&[u8]>,
+    access: &Rc<Access>,
+) -> Result<Vec<u8>, EntityError> {
+    let Some(stored) = stored else { return Ok(Vec::new()) };
+    let _pass = access.enter(Pass::Compare);
+    state::before_call(entity, stored)
+}
+
 async fn run<M: Handle>(mut input: Input) -> Result<Outcome, EntityError> {
-    let message: M = decode(&input.arguments).map_err(|error| {
+    let message: M = value::read(&input.arguments).map_err(|error| {
         EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
     })?;
-    let (mut entity, stored) = read::<M::Entity>(input.stored.as_deref(), &input.access)?;
-    let before = stored.filter(|_| M::WRITES).map_or(Ok(Vec::new()), |stored| {
-        let _pass = input.access.enter(Pass::Compare);
-        state::before_call(&entity, stored)
-    })?;
+    let (mut entity, stored) = load::<M::Entity>(input.stored.as_deref(), &input.access)?;
+    let before = before_call(&entity, stored.filter(|_| M::WRITES), &input.access)?;
 
     let reply = message.handle(&mut entity, &mut input.context).await;
     let (is_error, reply) = (M::is_error(&reply), Blob::from(encode(&reply)?));
-    EntityError::limit("bytes in a reply", reply.len(), REPLY_BYTES_MAX)?;
+    growth::REPLY_BYTES.check(reply.len())?;
+    input.access.measure(growth::REPLY_BYTES, reply.len());
 
     if is_error && planted(Mutant::KeepElementsAfterError) {
         changed::<M::Entity>(&entity, &before, stored, &input.access)?;
@@ -342,6 +381,7 @@ async fn run<M: Handle>(mut input: Input) -> Result<Outcome, EntityError> {
     }
 
     let effects = input.context.finish()?;
+    input.access.measure(growth::EFFECTS, effects.events.len() + effects.jobs.len());
     let outcome = match effects.deletes {
         true => Outcome::default(),
         false => changed::<M::Entity>(&entity, &before, stored, &input.access)?,

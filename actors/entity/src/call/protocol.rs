@@ -127,6 +127,21 @@ pub(crate) struct Scanned {
     pub(crate) rows: Vec<Blob>,
     /// Why another group does not have the index.
     pub(crate) unbuilt: Option<String>,
+    /// The keys that the index may lack. The encoding of the other fields is released, so these follow it.
+    #[serde(skip)]
+    pub(crate) unindexed: Vec<String>,
+}
+
+impl Scanned {
+    pub(crate) fn encode(&self) -> Answer {
+        if self.unindexed.is_empty() { encoded(self) } else { encoded(&(self, &self.unindexed)) }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let (scanned, length) = codec::decode_front::<Self>(bytes)?;
+        let unindexed = if length < bytes.len() { codec::decode(&bytes[length..])? } else { Vec::new() };
+        Ok(Self { unindexed, ..scanned })
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -227,6 +242,8 @@ pub(crate) enum Task {
     /// `bool`: whether the key has the run with this id.
     ControlRun(Address, CallId, Control),
     Archive(Box<ArchiveTask>),
+    /// `()`. Begins to convert all keys of this entity to this version.
+    Migrate(String, u32),
 }
 
 /// Each needs [`crate::store::placement::ARCHIVE_FEATURE`].

@@ -65,6 +65,10 @@ pub struct IndexPage<T> {
     pub entries: Vec<IndexEntry<T>>,
     /// Where the next page begins, unless this is the last one.
     pub next: Option<String>,
+    /// The keys whose terms could not be computed, for example because their state cannot be read. They may match,
+    /// and yet be missing in `entries`. `doctor` reports them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unindexed: Vec<String>,
 }
 
 /// A key that a query has found.
@@ -268,7 +272,8 @@ impl Selection {
                 is_reversed,
                 most: most + 1,
             };
-            let mut rows = coverage::scan(&self.caller, &scan, within).await?;
+            let coverage::Covered { mut rows, unindexed } =
+                coverage::scan(&self.caller, &scan, within).await?;
             if let Some(origin) = &self.origin {
                 rows.iter().for_each(|row| origin.note_read(row));
             }
@@ -276,7 +281,12 @@ impl Selection {
             let has_more = rows.len() > most;
             rows.truncate(most);
             let cursor = |row: &Blob| BASE64_URL_SAFE_NO_PAD.encode(join(&[&self.checksum(row), row]));
-            Ok(FoundRows { next: rows.last().filter(|_| has_more).map(cursor), rows, index })
+            Ok(FoundRows {
+                next: rows.last().filter(|_| has_more).map(cursor),
+                rows,
+                index,
+                unindexed: Vec::from_iter(unindexed),
+            })
         })
     }
 }
@@ -286,6 +296,7 @@ pub(crate) struct FoundRows {
     index: Option<Index>,
     rows: Vec<Blob>,
     next: Option<String>,
+    unindexed: Vec<String>,
 }
 
 impl FoundRows {
@@ -299,6 +310,6 @@ impl FoundRows {
             let name = self.index.map(|index| index.name).unwrap_or_default();
             EntityError::Failed(format!("the index {name} has terms of another type; raise its version"))
         })?;
-        Ok(IndexPage { entries, next: self.next })
+        Ok(IndexPage { entries, next: self.next, unindexed: self.unindexed })
     }
 }

@@ -4,16 +4,17 @@
 mod tree;
 mod unknown;
 
-use crate::call::encoding::{NAMED_PREFIX, encode, named};
+use crate::call::encoding::{NAMED_PREFIX, encode_stored as encode, named};
 use crate::call::entity::{Entity, Value};
+use crate::call::growth;
 use crate::error::EntityError;
+use ringwork_core::internal::value::{self, have_same_bytes};
 use ringwork_core::module::entries::decode;
-use ringwork_core::wire::codec;
 use ringwork_http::front::problem::quoted;
 use serde::Serialize;
-use tree::{Format, JSON_PREFIX};
+use tree::Format;
 
-pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const STATE_BYTES_MAX: usize = growth::STATE_BYTES.most;
 /// Precedes the number of any version but the first, and the encoded state.
 const VERSION_PREFIX: &[u8] = b"\xff\0vers\0";
 
@@ -79,7 +80,7 @@ pub(crate) fn after_call<T: Value>(
     stored: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, EntityError> {
     let after = encode_changed(state, before, stored)?;
-    EntityError::limit("bytes of state", after.as_ref().map_or(0, Vec::len), STATE_BYTES_MAX)?;
+    growth::STATE_BYTES.check(after.as_ref().map_or(0, Vec::len))?;
     Ok(after)
 }
 
@@ -90,26 +91,17 @@ pub(crate) fn encode_changed<T: Value>(
     stored: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, EntityError> {
     let after = encode(state)?;
-    let compact = |state: &T| codec::encode(state).ok().map(|bytes| census(&bytes));
-    let is_whole_json = || {
-        after.starts_with(JSON_PREFIX) && decode(&after).is_ok_and(|read| compact(&read) == compact(state))
-    };
-    // Without names it could never gain a field.
-    if !after.starts_with(NAMED_PREFIX) && !is_whole_json() {
-        let why = "the state would be read back as another value; in place of `Some(None)` or `Some(())`, use an enum";
-        return Err(EntityError::Wrong(why.to_owned()));
-    }
 
     // Defaults are stored, too: they may be random, or others in the next version.
     if stored == Some(&after) {
         return Ok(None);
     }
 
-    let whole = match stored.filter(|stored| *stored != before && census(stored) != census(before)) {
+    let whole = match stored.filter(|stored| !have_same_bytes(stored, before)) {
         Some(stored) => {
             let reads_alike = |whole: &[u8]| {
                 decode::<T>(whole)
-                    .is_ok_and(|read| encode(&read).is_ok_and(|read| census(&read) == census(&after)))
+                    .is_ok_and(|read| encode(&read).is_ok_and(|read| have_same_bytes(&read, &after)))
             };
             unknown::keep(stored, before, &after, &|| Format::Json.encode(state), &reads_alike)?
         }
@@ -119,16 +111,9 @@ pub(crate) fn encode_changed<T: Value>(
     Ok(Some(whole.unwrap_or(after)))
 }
 
-/// How often each byte occurs. Hash maps have no order, so only that can be compared.
-fn census(bytes: &[u8]) -> [u32; 256] {
-    let mut counts = [0; 256];
-    bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-    counts
-}
-
-/// Reads the JSON that an operator gives as a state. It may be written as by serde, or as by [`shown`].
-pub(crate) fn given<T: Value>(json: &[u8]) -> Result<T, EntityError> {
-    let wrong = |why: String| EntityError::Wrong(format!("this is no state of the entity: {}", quoted(&why)));
+/// Reads the JSON that an operator gives for a value. It may be written as by serde, or as by [`shown`].
+pub(crate) fn given<T: Value>(what: &str, json: &[u8]) -> Result<T, EntityError> {
+    let wrong = |why: String| EntityError::Wrong(format!("this is no {what}: {}", quoted(&why)));
     let given: serde_json::Value = serde_json::from_slice(json).map_err(|error| wrong(error.to_string()))?;
     let packed = named(&given)?;
     let state: Result<T, _> = serde_path_to_error::deserialize(&given);
@@ -145,16 +130,13 @@ pub(crate) fn given<T: Value>(json: &[u8]) -> Result<T, EntityError> {
 /// For operators: all stored fields as JSON, also those that no version reads. Other encodings are shown as a text.
 pub(crate) fn shown(stored: &[u8]) -> serde_json::Value {
     let (_, encoded) = split(stored);
-    tree::parse(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::json_of)
+    value::read_for_display(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::json_of)
 }
 
 /// Arguments as their digests have had them since the first release with entities.
 pub(crate) fn for_digest(arguments: &[u8]) -> serde_json::Value {
-    if arguments.starts_with(NAMED_PREFIX) {
-        shown(arguments)
-    } else {
-        arguments.escape_ascii().to_string().into()
-    }
+    let tree = tree::parse(arguments).filter(|_| arguments.starts_with(NAMED_PREFIX));
+    tree.map_or_else(|| arguments.escape_ascii().to_string().into(), tree::json_of)
 }
 
 #[cfg(test)]
@@ -274,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_given_state_is_checked() {
-        let read = |json: &str| given::<Newer<IpAddr>>(json.as_bytes()).map(|it| it.new.to_string());
+        let read = |json: &str| given::<Newer<IpAddr>>("state", json.as_bytes()).map(|it| it.new.to_string());
         for json in [r#"{"count": 1, "new": "1.2.3.4"}"#, r#"{"count": 1, "new": {"V4": [1, 2, 3, 4]}}"#] {
             assert_eq!(read(json).unwrap(), "1.2.3.4");
         }

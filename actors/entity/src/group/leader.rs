@@ -12,8 +12,10 @@ mod expiring;
 mod feed;
 mod flows;
 mod guests;
+mod handover;
 mod indexes;
 mod jobs;
+mod migrations;
 mod mode;
 mod pending;
 mod presence;
@@ -24,6 +26,7 @@ mod runs;
 mod standby;
 mod storing;
 mod survey;
+mod unindexed;
 
 use crate::call::context::SharedValues;
 use crate::call::inner_calls::Rows;
@@ -39,6 +42,7 @@ use bytes::Bytes;
 use calls::Invocation;
 #[cfg(feature = "simulation")]
 pub(crate) use flows::INTERRUPTS;
+use handover::Wish;
 pub(crate) use jobs::deliver;
 use mode::{Capacity, Mode, ModeRows, Obstacle, Work};
 pub(crate) use pending::EntryRows;
@@ -111,6 +115,9 @@ pub(crate) struct Leader {
     /// Of batches: each follows a message that has just succeeded.
     next_messages: VecDeque<Invocation>,
     indexes: indexes::Indexes,
+    unindexed: unindexed::Unindexed,
+    migrations: migrations::Migrations,
+    handover: handover::Handover,
     /// No mark of a dropped collection is before this row; `None` if there is none at all.
     garbage_from: Option<Bytes>,
     step_at: Moment,
@@ -157,6 +164,9 @@ impl Leader {
             stuck_from: Some(Bytes::from_static(&[rows::STUCK])),
             next_messages: VecDeque::new(),
             indexes: Default::default(),
+            unindexed: unindexed::Unindexed::new(),
+            migrations: migrations::Migrations::new(local.entities.values().any(|kind| kind.version > 1)),
+            handover: Default::default(),
             garbage_from: Some(Bytes::from_static(&[rows::GARBAGE])),
             step_at: Moment::default(),
             upgrade: local.caller.upgrade(),
@@ -200,7 +210,8 @@ impl Leader {
 
     /// Whether it has work that needs rounds even without calls.
     pub(crate) fn has_steps(&self) -> bool {
-        (self.garbage_from.is_some() || self.indexes.are_being_built()) && !self.mode.is_closed()
+        let has_indexing = self.indexes.are_being_built() || self.unindexed.are_being_retried();
+        (self.garbage_from.is_some() || has_indexing || self.migrations.has_work()) && !self.mode.is_closed()
     }
 
     /// Does a part of that work.
@@ -217,6 +228,8 @@ impl Leader {
         if !self.mode.is_closed() {
             self.sweep_garbage()
                 .and(self.build_indexes(now))
+                .and(self.retry_unindexed(now))
+                .and(self.migrate())
                 .and(self.tell_presence(now))
                 .and(self.wake_stuck_runs())?;
         }
@@ -231,7 +244,22 @@ impl Leader {
     }
 
     pub(crate) fn is_drained(&self) -> bool {
-        self.pending.is_empty() && !self.is_busy() && !self.flows.has_young_attempts(self.now())
+        self.pending.is_empty() && !self.is_busy() && !self.handover.has_to_wait()
+    }
+
+    /// Whether a planned handover should wait for steps and effects. A node that stops has used up its grace period.
+    pub(crate) fn delays_handover(&self) -> bool {
+        self.handover.has_to_wait() && !self.local.node.is_stopping()
+    }
+
+    /// `is_needed` is `None` unless a handover waits.
+    pub(crate) fn prepare_handover(&mut self, is_needed: Option<bool>, now: Moment) {
+        let wish = is_needed.map(|is_needed| match is_needed {
+            _ if self.local.node.modules.draining.has_begun() => Wish::Stop,
+            true => Wish::Needed,
+            false => Wish::Optional,
+        });
+        self.handover.advance(wish, now);
     }
 
     pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
@@ -266,6 +294,7 @@ impl Leader {
             }
             Task::Archive(task) => return self.take_for_archive(*task, reply),
             Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
+            Task::Migrate(entity, version) => self.begin_migration(&entity, version),
             Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
             Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
@@ -347,6 +376,10 @@ impl Leader {
                     Some(&rows::QUEUED) => self.survey.note_queue(),
                     Some(&rows::STUCK) => self.survey.note_stuck_runs(),
                     Some(&rows::GARBAGE) => self.note_garbage(row),
+                    Some(&rows::DERIVED) if self.migrations.note(row) => {
+                        self.step_at = Moment::default();
+                        has_new_jobs = true;
+                    }
                     _ => {}
                 }
             }

@@ -3,6 +3,7 @@
 use crate::call::caller::Caller;
 use crate::call::method::Kind;
 use crate::call::protocol::{Creation, Lags, Progress};
+use crate::group::notices::{Concern, Notices};
 use crate::store::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
 use crate::store::rows::Address;
 use ringwork_core::cluster::membership::TargetKey;
@@ -105,6 +106,9 @@ pub(crate) struct NodeState {
     pub(crate) unusable: Mutex<Option<(Address, String, Moment)>>,
     /// Why the last step of the build of an index has failed, and when.
     pub(crate) stuck_build: Mutex<Option<(String, Moment)>>,
+    pub(crate) notices: Mutex<Notices>,
+    /// When any group of this node may make its next step of a migration.
+    pub(crate) migration_step_at: Mutex<Moment>,
     pub(crate) shared: Vec<MakeShared>,
     /// With the keyspace of the logs.
     pub(crate) creation: OnceLock<(Creation, Table)>,
@@ -132,11 +136,16 @@ pub(crate) struct Counters {
     pub(crate) leaderships: AtomicU64,
     pub(crate) messages: AtomicU64,
     pub(crate) replaced: AtomicU64,
+    pub(crate) migration_steps: AtomicU64,
     pub(crate) runs_ended: AtomicU64,
     pub(crate) run_failures: AtomicU64,
 }
 
 impl NodeState {
+    pub(crate) fn notice(&self, concern: Concern, address: &Address, why: impl ToString) {
+        locked(&self.notices).add(concern, address, why.to_string(), self.node.clock.moment());
+    }
+
     pub(crate) fn random(&self) -> u64 {
         locked(&self.draw).bits()
     }

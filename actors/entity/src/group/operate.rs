@@ -4,6 +4,7 @@ pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod indexes;
 pub(crate) mod keys;
+pub(crate) mod migrations;
 pub(crate) mod outbox;
 pub(crate) mod standby;
 pub(crate) mod status;

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 struct Parts {
     snapshots: Vec<(GroupId, Table)>,
     unbuilt: Option<String>,
+    may_lack_keys: bool,
     reply: ReplyTo,
 }
 
@@ -32,8 +33,10 @@ impl SharedScan {
         Arc::new(Self { node, scan, groups, parts: Mutex::new(Parts { reply, ..Parts::default() }) })
     }
 
-    pub(crate) fn add(&self, group: GroupId, snapshot: Table) {
-        locked(&self.parts).snapshots.push((group, snapshot));
+    pub(crate) fn add(&self, group: GroupId, snapshot: Table, may_lack_keys: bool) {
+        let mut parts = locked(&self.parts);
+        parts.snapshots.push((group, snapshot));
+        parts.may_lack_keys |= may_lack_keys && self.scan.index.is_some();
     }
 
     pub(crate) fn refuse(&self, why: String) {
@@ -43,18 +46,23 @@ impl SharedScan {
 
 impl Drop for SharedScan {
     fn drop(&mut self) {
-        let Parts { snapshots, unbuilt, reply } = std::mem::take(&mut *locked(&self.parts));
+        let Parts { snapshots, unbuilt, may_lack_keys, reply } = std::mem::take(&mut *locked(&self.parts));
         if snapshots.is_empty() {
             return reply.send(encoded(&Scanned { unbuilt, ..Scanned::default() }));
         }
 
         // If the pool is full, the reply is dropped, and the caller asks again.
         let scan = std::mem::take(&mut self.scan);
-        let _ = self.node.spawner.on_pool(move || reply.send(read(&scan, snapshots, unbuilt)));
+        let _ = self.node.spawner.on_pool(move || reply.send(read(&scan, snapshots, unbuilt, may_lack_keys)));
     }
 }
 
-fn read(scan: &Scan, snapshots: Vec<(GroupId, Table)>, unbuilt: Option<String>) -> Answer {
+fn read(
+    scan: &Scan,
+    snapshots: Vec<(GroupId, Table)>,
+    unbuilt: Option<String>,
+    may_lack_keys: bool,
+) -> Answer {
     let prefix = match &scan.index {
         Some(index) => indexes::entries(&scan.entity, &indexes::label(&index.name, index.definition)),
         None => rows::states(&scan.entity, ""),
@@ -77,10 +85,18 @@ fn read(scan: &Scan, snapshots: Vec<(GroupId, Table)>, unbuilt: Option<String>) 
         rows.insert(rows.partition_point(precedes), row.into());
         Flow::Continue(())
     };
+    let mut unindexed = Vec::new();
     for (_, table) in &snapshots {
         // The next leader can read damaged rows.
         let fault = |error| if table.is_damaged() { Fault::Busy } else { Fault::from(error) };
         table.scan_in(&range, direction, &mut offer).map_err(fault)?;
+
+        if may_lack_keys && unindexed.len() <= indexes::UNINDEXED_MAX {
+            let prefix = indexes::entries(&scan.entity, indexes::UNINDEXED);
+            let rows = table.keys(&KeyRange::prefix(&prefix), indexes::UNINDEXED_MAX + 1).map_err(fault)?;
+            unindexed
+                .extend(rows.iter().map(|row| String::from_utf8_lossy(&row[prefix.len()..]).into_owned()));
+        }
     }
-    encoded(&Scanned { groups: snapshots.iter().map(|(group, _)| *group).collect(), rows, unbuilt })
+    Scanned { groups: snapshots.iter().map(|(group, _)| *group).collect(), rows, unbuilt, unindexed }.encode()
 }

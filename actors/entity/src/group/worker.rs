@@ -423,7 +423,7 @@ impl GroupWorker {
             slack: self.round_input.slack,
             reachable: std::mem::take(&mut self.round_input.reachable),
             may_vote,
-            may_lead: !node.is_stopping(),
+            may_lead: !node.is_stopping() && !node.modules.draining.has_begun(),
             fitness,
             may_tell_fitness: match self.is_tick_due || fitness != Fitness::Fit {
                 true => node.metadata.is_active(DISK_HEALTH),

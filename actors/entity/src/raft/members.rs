@@ -145,6 +145,10 @@ impl Replica {
         let is_less_fit = best.is_some_and(|(_, fitness, ..)| fitness < input.fitness);
         let is_urgent = must_go || is_less_fit || !input.intended.contains(&own);
 
+        // A leader that cannot store or commit the results has nothing to wait for.
+        let waits =
+            self.delays_handover && !input.has_damaged_rows && !is_less_fit && !self.is_being_removed();
+
         let Some(leading) = &mut self.leading else { return };
         let now = input.now;
         // No calls are taken while there is a successor, so an attempt that does not succeed must end.
@@ -153,7 +157,11 @@ impl Replica {
         }
         let is_due = now >= leading.since + if is_urgent { LEAVE_AFTER } else { BALANCE_AFTER };
         if is_due && (is_urgent || !is_busy) && leading.successor.is_none() {
-            leading.successor = successor.map(|id| (id, now));
+            if waits {
+                self.delayed_handover = successor.map(|_| is_urgent);
+            } else {
+                leading.successor = successor.map(|id| (id, now));
+            }
         }
     }
 

@@ -10,6 +10,7 @@ use crate::group::node_state::NodeState;
 use crate::group::operate::backup;
 use crate::group::operate::indexes::{self, EntityIndex};
 use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX, LargeKey};
+use crate::group::operate::migrations::{self, Migration};
 use crate::group::operate::status::{self, EntityGroup, RecoveredGroup};
 use crate::store::rows::{Address, KEY_BYTES_MAX, STATE};
 use actix_web::HttpRequest;
@@ -42,6 +43,7 @@ const SNAPSHOT: &str = "/admin/backup/entities";
 const RESTORE: &str = "/admin/restore/entities";
 
 const LAGS_WITHIN: Duration = Duration::from_secs(1);
+const MIGRATIONS_WITHIN: Duration = Duration::from_secs(2);
 const LARGEST_KEYS: usize = 20;
 /// It can have the elements of collections.
 pub(crate) const STATE_JSON_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
@@ -53,6 +55,9 @@ pub(crate) struct EntityStatus {
     pub(crate) groups: Vec<EntityGroup>,
     #[serde(default)]
     pub(crate) indexes: Vec<EntityIndex>,
+    /// For the entities whose version was raised, if all groups answer in time.
+    #[serde(default)]
+    pub(crate) migrations: Vec<Migration>,
     #[serde(default)]
     pub(crate) lags: Lags,
     /// Why there are no groups yet.
@@ -151,6 +156,19 @@ pub(crate) fn describe(api: &mut Api) {
         .answers::<Value>(200);
 }
 
+/// Without the names of keys, which are users' data.
+async fn migrations_of(local: &NodeState) -> Vec<Migration> {
+    let of_kind = async |kind| {
+        let migration = tokio::time::timeout(MIGRATIONS_WITHIN, migrations::status(&local.caller, kind))
+            .await
+            .ok()?
+            .ok()?;
+        Some(Migration { failures: Vec::new(), ..migration })
+    };
+    let raised = local.entities.values().filter(|kind| kind.version > 1);
+    futures_util::future::join_all(raised.map(&of_kind)).await.into_iter().flatten().collect()
+}
+
 async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityStatus>, Problem> {
     Query::parse_only(&request, &[])?;
     let consensus = consensus(&state)?;
@@ -163,14 +181,23 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
     });
     let lags = tokio::time::timeout(LAGS_WITHIN, local.caller.ask(0, ArchiveTask::Lags.into_task()));
     let lags = async { lags.await.ok().and_then(Result::ok).unwrap_or_default() };
-    let (groups, indexes, lags) = match waits_for {
-        None => futures_util::future::join3(status::groups(local), indexes::status(local), lags).await,
+    let (groups, indexes, migrations, lags) = match waits_for {
+        None => {
+            futures_util::future::join4(
+                status::groups(local),
+                indexes::status(local),
+                migrations_of(local),
+                lags,
+            )
+            .await
+        }
         Some(_) => Default::default(),
     };
     Ok(Json(EntityStatus {
         entities: local.entities.values().map(|kind| kind.present_name.to_owned()).collect(),
         groups,
         indexes,
+        migrations,
         lags,
         waits_for,
     }))
@@ -196,7 +223,7 @@ pub(super) async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Re
     Err(Problem::not_found("unknown-service", why))
 }
 
-async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Address, Problem> {
+pub(super) async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Address, Problem> {
     let query = Query::parse_only(request, &["entity", "key"])?;
     Ok(Address::new(entity_in(&query, consensus).await?, query.get("key").unwrap_or_default().as_bytes())?)
 }

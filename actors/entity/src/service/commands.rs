@@ -1,11 +1,13 @@
 //! The command `entities`.
 
+mod migrations;
 mod runs;
 
 use crate::call::inspect::ElementPage;
 use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
 use crate::service::admin::{self, EntityStatus};
+use crate::service::parts::check;
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
@@ -30,6 +32,11 @@ pub(crate) struct Arguments {
 enum Command {
     /// Shows the leader, the voters and the state of each Raft group, and the indexes
     Status(NodeArguments),
+    /// Checks that this program can read what a cluster or a backup has stored. It changes nothing
+    #[command(after_help = check::HELP)]
+    Check(check::Arguments),
+    /// Converts all keys of an entity to its present version, and waits for that
+    Migrate(migrations::MigrateArguments),
     /// Lists the keys of an entity
     Keys(KeysArguments),
     /// Shows the state, the timers, the collections and the runs of a key
@@ -64,6 +71,16 @@ enum Command {
     },
     /// Deletes the state, the runs and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
+    /// Replaces one element of a collection, also one that the program cannot read
+    SetElement {
+        #[command(flatten)]
+        element: migrations::ElementArguments,
+        /// The new element as JSON, or @FILE, or @- for standard input.
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+    },
+    /// Deletes an entry of a map, or the first element of a log
+    DeleteElement(migrations::ElementArguments),
     /// Makes all entities refuse calls and stop their jobs, for a failover or failback without data loss
     Close(NodeArguments),
     /// Lets closed entities serve again. Never use it after a standby has taken over: both would accept writes
@@ -138,9 +155,15 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
     let output = &mut std::io::stdout();
     match arguments.command {
         Command::Status(node) => status(node, output).await,
+        Command::Check(arguments) => check::run(arguments, output).await,
+        Command::Migrate(arguments) => migrations::migrate(arguments, output).await,
+        Command::SetElement { element, value } => {
+            migrations::repair_element(element, Some(given_json("element", &value)?), output).await
+        }
+        Command::DeleteElement(element) => migrations::repair_element(element, None, output).await,
         Command::Keys(arguments) => keys(arguments, output).await,
         Command::Set { repair: arguments, state } => {
-            repair(arguments, Some(given_state(&state)?), output).await
+            repair(arguments, Some(given_json("state", &state)?), output).await
         }
         Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
@@ -218,6 +241,9 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
         write_line(output, &printable(&format!("index {} of {}: {progress}", index.name, index.entity)))?;
     }
 
+    for migration in &status.migrations {
+        write_line(output, &printable(&migrations::summary(migration)))?;
+    }
     for (what, seconds) in
         [("the archive", status.lags.archive_seconds), ("this standby", status.lags.standby_seconds)]
     {
@@ -298,12 +324,12 @@ async fn largest(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     table.write(output)
 }
 
-fn given_state(argument: &str) -> Result<Value, CliError> {
+fn given_json(what: &str, argument: &str) -> Result<Value, CliError> {
     let json = match argument.strip_prefix('@') {
         Some(file) => source::read_text(file.as_ref(), admin::STATE_JSON_BYTES_MAX as u64)?,
         None => argument.to_owned(),
     };
-    serde_json::from_str(&json).map_err(|error| CliError::Usage(format!("the state is no JSON: {error}")))
+    serde_json::from_str(&json).map_err(|error| CliError::Usage(format!("the {what} is no JSON: {error}")))
 }
 
 /// Sets the state of a key, or deletes it.

@@ -1,12 +1,14 @@
 //! Chosen entities and keys in the rows of a backup, for `export`, `import`, and `restore` with `--rollback` or
 //! `--undelete`. This runs in the command.
 
+pub(super) mod check;
 mod lines;
 mod repair;
 
 use crate::call::method::Kind;
 use crate::store::disk::parse;
 use crate::store::item::Item;
+use crate::store::rows::JOB;
 use crate::store::rows::{Address, COLLECTIONS, Collections, ELEMENT, STATE, join, of_keys};
 use bytes::Bytes;
 use ringwork_cli::operate::backup::extract::{Extract, Reader, Selection, SnapshotRules};
@@ -83,7 +85,7 @@ fn select(names: &[&str], with_collections: bool) -> Result<Selection, String> {
 /// Reads the keys of an extract in their order.
 struct Keys<'a> {
     extract: &'a Extract,
-    /// By the kind of their rows. Elements are sorted by the length of their address first, so each has a reader.
+    /// By the kind of their rows. Elements and jobs are sorted by the length of their address, so each has a reader.
     readers: BTreeMap<Bytes, Reader>,
 }
 
@@ -94,7 +96,10 @@ impl<'a> Keys<'a> {
 
     /// Takes the next row if it begins with `prefix`, and is `prefix` itself if `is_whole`. Earlier ones are skipped.
     fn take(&mut self, prefix: &Bytes, is_whole: bool) -> Result<Option<(Bytes, Bytes)>, CliError> {
-        let reader = match self.readers.entry(prefix.slice(..if prefix[0] == ELEMENT { 3 } else { 1 })) {
+        let reader = match self
+            .readers
+            .entry(prefix.slice(..if matches!(**prefix, [ELEMENT | JOB, _, ..]) { 3 } else { 1 }))
+        {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(free) => free.insert(self.extract.read(prefix)?),
         };

@@ -39,7 +39,7 @@ impl HostEntities for NodeBuilder {
     }
 }
 
-fn kind_of<E: Registered>() -> Kind {
+pub(crate) fn kind_of<E: Registered>() -> Kind {
     let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
     let (set, elements, terms) = (Method::set::<E>(), Method::elements::<E>(), Method::terms::<E>());
     Kind {
@@ -54,6 +54,9 @@ fn kind_of<E: Registered>() -> Kind {
         elements,
         terms,
         events: Method::events(&E::EVENTS.0),
+        migrate: Method::migrate::<E>(),
+        repair_element: Method::repair_element::<E>(),
+        examine: crate::call::method::maintenance::examine::<E>,
         presence: E::PRESENCE,
         workflows: E::WORKFLOWS,
         type_id: TypeId::of::<E>(),
@@ -74,7 +77,11 @@ impl HostEntities for Modules {
     }
 
     fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
-        self.add(Module::hosting(|builder| builder.shared(make)))
+        let make = std::sync::Arc::new(make);
+        let for_checks = make.clone();
+        parts::check::share(Box::new(move |_| Ok(Rc::new(for_checks()))));
+
+        self.add(Module::hosting(|builder| builder.shared(move || make())))
     }
 }
 
@@ -83,11 +90,16 @@ fn with_operations(modules: Modules) -> Modules {
     if modules.has_command("entities") {
         return modules;
     }
-    modules.routes(admin::routes).routes(runs::routes).routes(archive::routes).named_command(
-        "entities",
-        "Shows entities and their Raft groups, and repairs keys",
-        commands::run,
-    )
+    modules
+        .routes(admin::routes)
+        .routes(runs::routes)
+        .routes(super::migrations::routes)
+        .routes(archive::routes)
+        .named_command(
+            "entities",
+            "Shows entities and their Raft groups, repairs keys, and checks a deploy",
+            commands::run,
+        )
 }
 
 /// More steps for [`Modules`] with entities.
@@ -105,6 +117,13 @@ impl ServeEntities for Modules {
         self,
         name: &'static str,
     ) -> Self {
+        parts::check::share(Box::new(move |settings| {
+            let section = settings.module.get(name).cloned().unwrap_or_else(|| serde_json::json!({}));
+            Ok(Rc::new(
+                serde_json::from_value::<T>(section).map_err(|error| format!("module.{name}: {error}"))?,
+            ))
+        }));
+
         self.configured(name, |settings: T| {
             Module::hosting(|builder| builder.shared(move || settings.clone()))
         })

@@ -5,7 +5,7 @@ pub(crate) mod plain;
 mod query;
 
 use crate::call::client::{Entities, Key, Request, WITHIN_MAX};
-use crate::call::encoding::encode;
+use crate::call::encoding::{self, arguments_as_written};
 use crate::call::entity::{Entity, Target};
 use crate::call::flow::Workflow;
 use crate::call::method::{Allow, Handle, Method, TellPresence};
@@ -19,7 +19,7 @@ use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
 use index::IndexRoute;
 use query::Form;
-use ringwork_core::module::entries::decode;
+use ringwork_core::internal::value;
 use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
@@ -106,22 +106,17 @@ pub struct MethodRoute {
 #[derive(Clone, Copy)]
 pub(super) struct OpenMethod {
     pub(super) method: Method,
-    /// From the text of a whole message, because a parsed one would round numbers of 128 bits.
+    /// From their JSON text, because a parsed one would round numbers of 128 bits.
     pub(super) encode_arguments: fn(&[u8]) -> Result<Vec<u8>, EntityError>,
     pub(super) reply_as_json: fn(&[u8]) -> Result<Vec<u8>, Problem>,
-}
-
-#[derive(Deserialize)]
-struct WithArguments<M> {
-    arguments: M,
 }
 
 impl OpenMethod {
     const fn of<M: Routed>() -> Self {
         Self {
             method: Method::of::<M>(),
-            encode_arguments: |message| match serde_json::from_slice::<WithArguments<M>>(message) {
-                Ok(message) => encode(&message.arguments),
+            encode_arguments: |json| match serde_json::from_slice::<M>(json) {
+                Ok(message) => arguments_as_written(&message, json),
                 Err(why) => Err(EntityError::Wrong(format!(
                     "{}; send {}",
                     quoted(&why.to_string()),
@@ -131,7 +126,7 @@ impl OpenMethod {
             reply_as_json: |reply| {
                 let unread =
                     |why| Problem::unknown(format!("the call has run, but its reply cannot be read: {why}"));
-                let reply = decode(reply).map_err(unread)?;
+                let reply = value::read(reply).map_err(unread)?;
                 success(M::json(&reply), M::WRITES, M::is_error(&reply))
             },
         }
@@ -259,16 +254,19 @@ fn example_body(names: &[&str]) -> String {
     format!("{{{}}}", Vec::from_iter(names.iter().map(|name| format!("\"{name}\": …"))).join(", "))
 }
 
-fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<M, Problem> {
+/// Checks the arguments in a body, and encodes them for the leader.
+fn from_body<M: Routed>(request: &HttpRequest, body: &[u8]) -> Result<Vec<u8>, Problem> {
+    let names = M::ARGUMENTS;
     if body.is_empty()
-        && let Ok(message) = serde_json::from_slice(b"{}")
+        && let Ok(message) = serde_json::from_slice::<M>(b"{}")
     {
-        return Ok(message);
+        return Ok(arguments_as_written(&message, b"{}")?);
     }
-    let message =
+
+    let message: M =
         input::json(request, body, "").or_else(|_| input::json(request, body, &example_body(names)))?;
     refuse_unknown_in_body(request, body, names)?;
-    Ok(message)
+    Ok(arguments_as_written(&message, input::without_bom(body))?)
 }
 
 fn refuse_unknown_in_body(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<(), Problem> {
@@ -290,20 +288,30 @@ pub(super) fn refuse_unknown_arguments<'a>(
     }
 }
 
-fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<M, Problem> {
-    let plain = || web::Query::from_query(request.query_string()).map(web::Query::into_inner);
+/// The same for the arguments in a query.
+fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<Vec<u8>, Problem> {
+    let with_forms = |forms: &[(&str, Form, bool)]| {
+        let (message, json) = query::arguments::<M>(query, forms)?;
+        Ok::<_, Problem>(arguments_as_written(&message, json.to_string().as_bytes())?)
+    };
+    let plain = || {
+        let message = web::Query::<M>::from_query(request.query_string()).ok()?.into_inner();
+        let forms = Vec::from_iter(M::ARGUMENTS.iter().map(|name| (*name, Form::Plain, false)));
+        // JSON has no infinite numbers.
+        with_forms(&forms).ok().or_else(|| encoding::arguments(&message).ok())
+    };
     let described = || {
         let mut generator = SchemaGenerator::default();
         let (schemas, _) = M::schemas(&mut generator);
         let describe = |(name, schema)| (name, Form::of(&schema, &generator), M::REQUIRED.contains(&name));
-        query::arguments(query, &Vec::from_iter(M::ARGUMENTS.iter().copied().zip(schemas).map(describe)))
+        with_forms(&Vec::from_iter(M::ARGUMENTS.iter().copied().zip(schemas).map(describe)))
     };
 
     // The first way is faster, but gives JSON as a text to an argument that takes any value.
     if query.has_value(|text| text.starts_with(['{', '['])) {
-        described().or_else(|problem| plain().map_err(|_| problem))
+        described().or_else(|problem| plain().ok_or(problem))
     } else {
-        plain().or_else(|_| described())
+        plain().map_or_else(described, Ok)
     }
 }
 
@@ -339,12 +347,15 @@ async fn call<M: Routed>(
 ) -> Result<HttpResponse, Problem> {
     let (query, within) = query(&state, &request, if M::WRITES { &[] } else { M::ARGUMENTS })?;
     let body = if M::WRITES { body(&state, &request, payload).await? } else { Bytes::new() };
-    let message: M =
-        if M::WRITES { from_body(&request, &body, M::ARGUMENTS) } else { from_query(&request, &query) }?;
+    let arguments =
+        if M::WRITES { from_body::<M>(&request, &body) } else { from_query::<M>(&request, &query) }?;
 
     let guest = Guest::of(&request);
-    let call =
-        key_in(&request, &entities)?.take(message).by(user.name()).by_guest(guest.as_ref()).within(within);
+    let call = key_in(&request, &entities)?
+        .with_arguments::<M>(Ok(arguments))
+        .by(user.name())
+        .by_guest(guest.as_ref())
+        .within(within);
     carry_out::<M>(call, input::idempotency_key(&request)?, &body).await.map(response)
 }
 
@@ -371,6 +382,7 @@ async fn carry_out<M: Routed>(
 pub fn describe<E: Registered>(api: &mut Api) {
     admin::describe(api);
     crate::service::runs::describe(api);
+    crate::service::migrations::describe(api);
     crate::service::archive::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     E::INDEX_ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));

@@ -1,5 +1,6 @@
 //! Replaces the program of a simulated cluster node by node.
 
+use super::Rehearsal;
 use super::{Client, POLL, run_with_faults};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
@@ -17,9 +18,19 @@ pub(super) struct Rollout {
     /// From now on, each node that starts has the new program, also after a fault.
     pub(super) has_begun: Cell<bool>,
     has_ended: Cell<bool>,
+    /// What the cluster begins with.
+    pub(super) rehearsal: Option<Rehearsal>,
 }
 
 impl Rollout {
+    pub(super) fn of<New: Registered>(
+        new: fn(NodeBuilder) -> NodeBuilder,
+        rehearsal: Option<Rehearsal>,
+    ) -> Rc<Self> {
+        let host = Box::new(move |node: NodeBuilder| new(node.entity::<New>()));
+        Rc::new(Self { host, has_begun: Cell::new(false), has_ended: Cell::new(false), rehearsal })
+    }
+
     pub(super) async fn run(self: Rc<Self>, world: Rc<World>) {
         let (third, nodes) = (world.plan().faults_for / 3, world.plan().nodes());
         sleep(third).await;
@@ -52,6 +63,7 @@ impl<E> Client<E> {
 /// and what `old` adds. One after the other they restart with `New` and what `new` adds.
 ///
 /// The steps go on as clients of the old program, and `check` is one of the new. It runs when all indexes are built.
+/// To begin with the keys of a real backup, see [`Rehearsal`].
 pub fn simulate_upgrade<Old: Registered, New: Registered>(
     old: fn(NodeBuilder) -> NodeBuilder,
     new: fn(NodeBuilder) -> NodeBuilder,
@@ -61,8 +73,6 @@ pub fn simulate_upgrade<Old: Registered, New: Registered>(
 ) {
     assert_eq!(Old::NAME, New::NAME, "the new entity needs the name of the old one, or `formerly`");
     ringwork_sim::workload::run_seeds(seeds, &|seed, is_readable| {
-        let host = Box::new(move |node: NodeBuilder| new(node.entity::<New>()));
-        let rollout = Rollout { host, has_begun: Cell::new(false), has_ended: Cell::new(false) };
-        run_with_faults(old, Some(Rc::new(rollout)), seed, is_readable, step, check)
+        run_with_faults(old, Some(Rollout::of::<New>(new, None)), seed, is_readable, step, check)
     });
 }

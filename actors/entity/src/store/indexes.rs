@@ -14,6 +14,11 @@ pub(crate) struct IndexId {
     pub(crate) definition: u32,
 }
 
+/// The term of a key whose real terms could not be computed. It is the label of an index without a name.
+pub(crate) const UNINDEXED: &[u8] = &[0; 5];
+/// A query names up to so many of those keys. With more, the program is wrong rather than the keys, and it is refused.
+pub(crate) const UNINDEXED_MAX: usize = 100;
+
 /// Precedes each term of an index.
 pub(crate) fn label(name: &str, definition: u32) -> Vec<u8> {
     [name.as_bytes(), &[0], &definition.to_be_bytes()].concat()
@@ -29,6 +34,13 @@ impl Terms {
     pub(crate) fn of(mut labelled: Vec<Vec<u8>>) -> Self {
         labelled.sort_unstable();
         Self(labelled.into_iter().map(Blob::from).collect())
+    }
+
+    pub(crate) fn most_of_one_index(&self) -> usize {
+        fn name(term: &[u8]) -> Option<&[u8]> {
+            term.split(|byte| *byte == 0).next()
+        }
+        self.0.chunk_by(|one, other| name(one) == name(other)).map(<[Blob]>::len).max().unwrap_or(0)
     }
 }
 

@@ -17,6 +17,15 @@ pub(crate) struct Beat {
 }
 
 impl Beat {
+    /// Whether this stored beat belongs to the schedule that begins at `first_ms` and has the beat `wanted`. It may be
+    /// overdue, or be one period ahead because the wanted beat has just run.
+    pub(crate) fn continues(self, wanted: Self, first_ms: u64, now_ms: u64) -> bool {
+        let latest_ms = if wanted.due_ms <= now_ms { wanted.pass(now_ms).1.due_ms } else { wanted.due_ms };
+        let is_on_schedule = self.period_ms == wanted.period_ms
+            && self.due_ms.abs_diff(first_ms).is_multiple_of(self.period_ms);
+        is_on_schedule && (first_ms..=latest_ms).contains(&self.due_ms)
+    }
+
     /// The beats up to this time, and the first one after it. A clock that is behind still passes one.
     pub(crate) fn pass(self, now_ms: u64) -> (u64, Self) {
         let beats = now_ms.saturating_sub(self.due_ms) / self.period_ms.max(1) + 1;

@@ -34,7 +34,7 @@ pub(crate) const COLLECTIONS: u8 = b'k';
 pub(crate) const QUEUE: u8 = b'l';
 pub(crate) const MESSAGE_RECEIPT: u8 = b'm';
 pub(crate) const NEWEST_EVENT: u8 = b'n';
-const NAMED_RECEIPT: u8 = b'o';
+pub(crate) const NAMED_RECEIPT: u8 = b'o';
 /// A visitor of whose coming the key has been told.
 pub(crate) const PRESENT: u8 = b'p';
 pub(crate) const QUEUED: u8 = b'q';
@@ -180,6 +180,11 @@ impl Address {
 
     pub(crate) fn element(&self, collection: u64, key: &[u8]) -> Bytes {
         self.row(ELEMENT, [&collection.to_be_bytes(), key])
+    }
+
+    /// How its rows of a kind begin that has many for each key.
+    pub(crate) fn rows_of(&self, kind: u8) -> Bytes {
+        self.row(kind, [&[], &[]])
     }
 
     pub(crate) fn garbage(&self, collection: u64) -> Bytes {

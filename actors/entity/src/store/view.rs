@@ -3,6 +3,7 @@
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::Table;
 use bytes::Bytes;
+use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Visit};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -58,6 +59,11 @@ pub(crate) struct View {
 impl View {
     pub(crate) fn new(stored: Table) -> Self {
         Self { stored, waiting: RefCell::default() }
+    }
+
+    /// An empty one, for code that runs methods without a node.
+    pub(crate) fn in_memory() -> Result<Self, StoreError> {
+        Table::open(&MemoryStore::without_crashes(), &super::disk::logs_id()).map(Self::new)
     }
 
     pub(crate) fn get(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {

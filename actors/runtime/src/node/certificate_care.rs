@@ -84,7 +84,7 @@ impl CertificateMonitor {
         let days = left.as_secs() / DAY.as_secs();
         let directory = self.certificates.directory().display();
         let (whose, remedy) = match file {
-            HTTPS_CERTIFICATE_FILE => ("that clients are shown", "replace it"),
+            HTTPS_CERTIFICATE_FILE => ("that clients are shown", "replace it".to_owned()),
             AUTHORITY_FILE => ("of the authority", "docs/security.md says how to renew it".to_owned()),
             _ => ("of this node", format!("renew it with '{PROGRAM} cert create'")),
         };

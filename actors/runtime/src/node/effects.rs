@@ -52,6 +52,21 @@ impl NodeBuilder {
         self.host_effect::<E>(run, Some(Box::new(move |key, action, why| answer(key, action, Err(why)))))
     }
 
+    /// For a rehearsal: the effects so far succeed without running, unless `stubs` registers them anew.
+    #[doc(hidden)]
+    pub fn with_stubbed_effects(mut self, stubs: fn(Self) -> Self) -> Self {
+        let real = std::mem::take(&mut self.effects);
+        let mut stubbed = stubs(self);
+
+        for (name, effect) in real {
+            if stubbed.effects.iter().all(|(stub, _)| *stub != name) {
+                let run: RunEffect = Box::new(|_, _| Box::pin(async { Ok(None) }));
+                stubbed.effects.push((name, HostedEffect { run, ..effect }));
+            }
+        }
+        stubbed
+    }
+
     fn host_effect<E: Effect>(mut self, run: RunEffect, answer_failure: Option<AnswerFailure>) -> Self {
         const {
             assert!(E::ATTEMPTS >= 1 && E::ATTEMPTS <= ATTEMPTS_MAX, "an effect has 1 to 32 ATTEMPTS");

@@ -93,10 +93,11 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
     // Such a node is cut off from the others, so load balancers should avoid it.
     let is_revoked = state.security.certificates().is_some_and(|own| own.is_own_revoked());
     let is_blocked = state.core.has_blocked_worker();
-    if state.is_ready() && !is_revoked && !is_blocked {
+    let is_draining = state.core.modules.draining.has_begun();
+    if state.is_ready() && !is_draining && !is_revoked && !is_blocked {
         HttpResponse::Ok().json(Readiness { ready: true, why: None, seeds: None })
     } else {
-        let why = match (state.core.is_stopping(), state.core.is_outside()) {
+        let why = match (state.core.is_stopping() || is_draining, state.core.is_outside()) {
             (true, _) => "stopping",
             (false, true) => "waiting to be taken into a cluster by one of its seeds",
             _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",

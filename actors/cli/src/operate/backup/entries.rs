@@ -3,6 +3,7 @@
 use super::files::Manifest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::security::SECURITY_REQUIRED;
 use ringwork_http::security::account::Account;
 use ringwork_replication::RECOVERIES;
@@ -81,12 +82,12 @@ impl<'a> Changes<'a> {
             }
             self.warnings.push(if is_removed_account(here) {
                 format!(
-                    "the account {key:?} was removed here, and stays so; 'ringwork user add' creates it anew"
+                    "the account {key:?} was removed here, and stays so; '{PROGRAM} user add' creates it anew"
                 )
             } else if self.is_in_use(here) {
                 format!("{found}; it stays, because this command uses it")
             } else if is_removed_account(entry) {
-                format!("the backup has removed the account {key:?}, but it stays here; see 'ringwork user remove'")
+                format!("the backup has removed the account {key:?}, but it stays here; see '{PROGRAM} user remove'")
             } else {
                 format!("{found}; it stays")
             });
@@ -109,7 +110,7 @@ impl<'a> Changes<'a> {
         if entry.namespace == REVOCATIONS && is_by_time && is_foreign {
             return self.warnings.push(format!(
                 "the revocation {:?} is left out, because the backup does not name this cluster's authority. If the \
-                 authority is the same, repeat it with 'ringwork cert revoke'",
+                 authority is the same, repeat it with '{PROGRAM} cert revoke'",
                 entry.key
             ));
         }

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::{At, Metadata, NamespaceName};
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, NodeArguments};
 use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::backup::Portable;
@@ -99,7 +100,7 @@ impl Lines<'_> {
             let Some((_, copies)) = next.filter(|(key, _)| key.starts_with(prefix)) else { return Ok(()) };
             let Some(exporter) = &mut exporter else {
                 warn(&format!(
-                    "the module {module} has data, and cannot be exported; 'ringwork backup' has it"
+                    "the module {module} has data, and cannot be exported; '{PROGRAM} backup' has it"
                 ));
                 return Ok(());
             };

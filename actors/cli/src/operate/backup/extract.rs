@@ -14,6 +14,7 @@ use ringwork_server::command::progress::Progress;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::Range;
+use std::path::Path;
 
 const UNSORTED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// About what a row takes in memory beside its bytes.
@@ -109,10 +110,52 @@ impl<'a> Part<'a> {
     }
 
     pub(super) fn of_backup(&self, chosen: &Chosen) -> Result<Extract, CliError> {
-        let (Selection { ranges, has }, module, directory) =
-            (self.select(true)?, self.rules.module, &chosen.directory);
-        let (chain, mut extract) =
-            (directory.chain(chosen.manifest.number)?, Extract::new(UNSORTED_BYTES_MAX)?);
+        Extract::of_chosen(chosen, self.rules.module, self.select(true)?)
+    }
+
+    pub(super) async fn of_cluster(&self, client: &NodeClient, is_whole: bool) -> Result<Extract, CliError> {
+        Extract::of_snapshot(client, self.module, self.select(is_whole)?).await
+    }
+}
+
+impl Extract {
+    /// Reads a module from a directory: from the backup with this number, or else the latest backup or archive. Also
+    /// returns the time of that data, in milliseconds since 1970.
+    pub fn of_backup(
+        path: &Path,
+        number: Option<u32>,
+        module: &str,
+        selection: Selection,
+    ) -> Result<(Self, u64), CliError> {
+        let chosen = Chosen::of(path, number, None)?;
+        if !chosen.manifest.modules.contains_key(module) {
+            let name = SnapshotModule::of(module).map_or(module, |module| module.name);
+            return Err(CliError::Failed(format!("backup {} has no {name}", chosen.manifest.number)));
+        }
+
+        let taken_ms = match &chosen.later {
+            Some((_, point)) => point.at_ms,
+            None => super::archive::parse_time(&chosen.manifest.begun).map_err(CliError::Failed)?,
+        };
+        Ok((Self::of_chosen(&chosen, module, selection)?, taken_ms))
+    }
+
+    /// Reads a module from a snapshot of a running cluster.
+    pub async fn of_cluster(
+        client: NodeClient,
+        module: &str,
+        selection: Selection,
+    ) -> Result<Self, CliError> {
+        let client = client.for_large_items().with_answer_timeout(super::ANSWER_TIMEOUT);
+        let module = SnapshotModule::of(module)
+            .ok_or_else(|| CliError::Failed(format!("{module} has no snapshots")))?;
+        Self::of_snapshot(&client, module, selection).await
+    }
+
+    fn of_chosen(chosen: &Chosen, module: &str, selection: Selection) -> Result<Self, CliError> {
+        let Selection { ranges, has } = selection;
+        let directory = &chosen.directory;
+        let (chain, mut extract) = (directory.chain(chosen.manifest.number)?, Self::new(UNSORTED_BYTES_MAX)?);
         chain
             .iter()
             .try_for_each(|one| directory.verify(one, |name| name == module, &mut Progress::new()))?;
@@ -134,11 +177,16 @@ impl<'a> Part<'a> {
         extract.flush().map(|()| extract)
     }
 
-    pub(super) async fn of_cluster(&self, client: &NodeClient, is_whole: bool) -> Result<Extract, CliError> {
-        let (Selection { ranges, has }, progress) = (self.select(is_whole)?, &mut Progress::new());
-        let (cluster, snapshot) = (contents(client).await?, self.module.snapshot(client, progress).await?);
+    async fn of_snapshot(
+        client: &NodeClient,
+        module: SnapshotModule<'_>,
+        selection: Selection,
+    ) -> Result<Self, CliError> {
+        let Selection { ranges, has } = selection;
+        let progress = &mut Progress::new();
+        let (cluster, snapshot) = (contents(client).await?, module.snapshot(client, progress).await?);
 
-        let mut extract = Extract::new(UNSORTED_BYTES_MAX)?;
+        let mut extract = Self::new(UNSORTED_BYTES_MAX)?;
         for Range { start, end } in ranges {
             let mut items =
                 Replicas::open(client, &cluster, &snapshot, start, Missing::default(), Needed::All, progress)
@@ -158,6 +206,8 @@ pub struct Extract {
     unsorted: BTreeMap<Bytes, Bytes>,
     unsorted_bytes: usize,
     unsorted_bytes_max: usize,
+    /// The greatest key in the files.
+    last_key: Bytes,
     _folder: tempfile::TempDir,
 }
 
@@ -175,6 +225,7 @@ impl Extract {
             unsorted,
             unsorted_bytes,
             unsorted_bytes_max,
+            last_key: Bytes::new(),
             _folder,
         })
     }
@@ -187,17 +238,30 @@ impl Extract {
             .unsorted
             .insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(item))
             .map_or(0, |old| bytes(&old));
-        if self.unsorted_bytes < self.unsorted_bytes_max { Ok(()) } else { self.flush() }
+
+        // Most rows come in their order, and need not wait for others.
+        let may_append = self.unsorted_bytes >= PART_BYTES as usize && self.follows_files();
+        if may_append || self.unsorted_bytes >= self.unsorted_bytes_max { self.flush() } else { Ok(()) }
+    }
+
+    fn follows_files(&self) -> bool {
+        self.unsorted.first_key_value().is_some_and(|(first, _)| *first > self.last_key)
     }
 
     fn flush(&mut self) -> Result<(), CliError> {
+        let continued = (self.follows_files() && !self.chain.is_empty()).then(|| self.chain.remove(0));
+        if let Some((last, _)) = self.unsorted.last_key_value() {
+            self.last_key = last.max(&self.last_key).clone();
+        }
+
         let mut rows = std::mem::take(&mut self.unsorted).into_iter();
         self.unsorted_bytes = 0;
-        self.add_layer(|| Ok(rows.next().map(|(key, item)| (key, vec![item])))).map_err(without_room)?;
+        self.add_layer(continued, || Ok(rows.next().map(|(key, item)| (key, vec![item]))))
+            .map_err(without_room)?;
 
         if self.chain.len() > LAYERS_MAX {
             let mut all = self.directory.items(&self.chain, ROWS, &[])?;
-            self.add_layer(|| all.next()).map_err(without_room)?;
+            self.add_layer(None, || all.next()).map_err(without_room)?;
             self.chain
                 .drain(1..)
                 .try_for_each(|merged| std::fs::remove_dir_all(self.directory.of(merged.number)))
@@ -206,13 +270,17 @@ impl Extract {
         Ok(())
     }
 
+    /// Writes rows into a new layer, or behind those of `continued`.
     fn add_layer(
         &mut self,
+        continued: Option<Manifest>,
         mut next: impl FnMut() -> Result<Option<Copies>, CliError>,
     ) -> Result<(), CliError> {
-        let mut layer =
-            Manifest { number: self.chain.first().map_or(0, |last| last.number + 1), ..Manifest::default() };
-        self.directory.begin(&layer)?;
+        let number = self.chain.first().map_or(0, |last| last.number + 1);
+        let mut layer = continued.unwrap_or_else(|| Manifest { number, ..Manifest::default() });
+        if layer.modules.is_empty() {
+            self.directory.begin(&layer)?;
+        }
 
         let mut has_more = true;
         while has_more {

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use ringwork_cluster::backup::rows;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
 use ringwork_server::command::client::CliError;
 use ringwork_server::command::progress::Progress;
@@ -221,7 +222,7 @@ impl Directory {
     pub(super) fn finished(&self, number: Option<u32>) -> Result<Manifest, CliError> {
         let Some(number) = number else { return self.last_finished()?.ok_or_else(|| self.has_none()) };
         let unfinished =
-            || CliError::Failed(format!("backup {number} is not finished; see 'ringwork backup --help'"));
+            || CliError::Failed(format!("backup {number} is not finished; see '{PROGRAM} backup --help'"));
         Some(self.manifest(number)?).filter(|manifest| manifest.is_finished).ok_or_else(unfinished)
     }
 

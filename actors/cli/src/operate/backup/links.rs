@@ -4,6 +4,7 @@
 
 use super::warn;
 use crate::operate::cluster::understood;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_replication::status::Awaited;
 use ringwork_server::command::client::{CliError, NodeClient, printable};
 use ringwork_server::command::progress::Progress;
@@ -42,7 +43,7 @@ pub(super) async fn after(client: &NodeClient, modules: &BTreeSet<&str>) -> Resu
     wait(client, modules, false, AFTER_WITHIN).await.map_err(|why| {
         CliError::Failed(format!(
             "it is done here, but a linked cluster does not have it yet: {why}. What that writes to the same items can \
-             be lost until 'ringwork replication wait' has ended"
+             be lost until '{PROGRAM} replication wait' has ended"
         ))
     })
 }

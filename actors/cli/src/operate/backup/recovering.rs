@@ -15,6 +15,7 @@ use super::taking::contents;
 use super::{RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::recovery::{Found, Goal, Recovery, Saved};
 use ringwork_server::command::client::{CliError, NodeClient, json_line, write_line};
 use ringwork_server::command::progress::Progress;
@@ -215,9 +216,9 @@ impl<'a> Recovering<'a> {
             links::after(self.client, &modules).await?;
         }
         if cluster.is_linked && !is_dry && !deleted.is_empty() {
-            warn(
-                "definitions have returned; for each link, run 'ringwork replication copy-definitions NAME'",
-            );
+            warn(&format!(
+                "definitions have returned; for each link, run '{PROGRAM} replication copy-definitions NAME'"
+            ));
         }
 
         self.repair_extracted(&mut report, is_dry).await?;

@@ -3,6 +3,7 @@
 
 use super::{Dispatcher, Open, decode_id, timers_of};
 use crate::actor::call::Changes;
+use crate::actor::encoding;
 use crate::actor::supervision::{AfterCommit, Work};
 use crate::actor::{ActorModule, Entries};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -10,7 +11,7 @@ use ringwork_core::knobs;
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
-    self, Answer, CallHead, Change, EntriesCommand, Entry, Handled, Mode, Stored, Writer,
+    Answer, CallHead, Change, EntriesCommand, Entry, Handled, Mode, Stored, Writer,
 };
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::prefix_of;
@@ -77,11 +78,13 @@ impl<A: ActorModule> Dispatcher<A> {
         for (id, value) in found {
             match self.versions.borrow_mut().change((&shared.key, &id), value, writer) {
                 Some(Change::Written(entry)) => {
+                    let entry = entry.map_value(encoding::storable::<A>);
                     let later = follows.filter(|_| mode == Mode::All).map(|other| entry.clone().after(other));
                     answer.overtaken.extend(later.map(Stored::of_entry));
                     items.push(Stored::of_entry(entry));
                 }
                 Some(Change::Overtaken(entry)) => {
+                    let entry = entry.map_value(encoding::storable::<A>);
                     restore.push(entry.stored_key().into());
                     answer.overtaken.push(Stored::of_entry(follows.into_iter().fold(entry, Entry::after)));
                 }
@@ -140,8 +143,9 @@ impl<A: ActorModule> Dispatcher<A> {
         let prefix_bytes = prefix_of(key).len();
         for id in ids {
             let value = decode_id::<A>(&id).and_then(|id| {
-                let value = actor.entries().entry_of(&text, &id).map(|value| entries::encode(&value));
-                value.transpose().map_err(|error| error.to_string())
+                let value =
+                    actor.entries().entry_of(&text, &id).map(|value| encoding::comparable::<A>(&value));
+                value.transpose()
             });
             let value = value.and_then(|value| check_sizes(key.len(), prefix_bytes + id.len(), value));
             match value {
@@ -201,7 +205,7 @@ impl<A: ActorModule> Dispatcher<A> {
 
         // Equal values can differ in their bytes, as hash maps do. Values with a NaN are never equal.
         let is_same = |((_, one), (_, other)): (&(_, A::Entry), &(_, A::Entry))| {
-            one == other || entries::encode(one).ok() == entries::encode(other).ok()
+            one == other || encoding::comparable::<A>(one).ok() == encoding::comparable::<A>(other).ok()
         };
         if before.keys().eq(after.keys()) && before.values().zip(after.values()).all(is_same) {
             return Ok(result);

@@ -2,8 +2,9 @@
 //! its key are refused: the actor would take it for absent, and replace it.
 
 use super::{Dispatcher, decode_id};
+use crate::actor::encoding;
 use crate::actor::{ActorModule, Entries};
-use ringwork_core::module::entries::{self, Entry, EntryUpdate, Mode};
+use ringwork_core::module::entries::{Entry, EntryUpdate, Mode};
 use ringwork_core::module::item::type_name;
 use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::blob::Blob;
@@ -36,12 +37,14 @@ impl<A: ActorModule> Dispatcher<A> {
     pub(in crate::actor) fn learn(&self, actor: &mut A, news: Entry) {
         let key = String::from_utf8_lossy(news.key()).into_owned();
         let id = decode_id::<A>(news.id());
-        let current =
-            || entries::encode(&actor.entries().entry_of(&key, id.as_ref().ok()?)?).ok().map(Blob::from);
+        let current = || {
+            encoding::comparable::<A>(&actor.entries().entry_of(&key, id.as_ref().ok()?)?)
+                .ok()
+                .map(Blob::from)
+        };
         let Some(entry) = self.versions.borrow().join(news, current) else { return };
 
-        let value =
-            entry.value().map(|value| entries::decode::<A::Entry>(value).map_err(|error| error.to_string()));
+        let value = entry.value().map(|value| encoding::decode::<A>(value));
         let decoded = id.and_then(|id| Ok((id, value.transpose()?)));
         self.note_unreadable(&entry, decoded.as_ref().err());
         if self.restoring.get() > 0 {
@@ -51,7 +54,7 @@ impl<A: ActorModule> Dispatcher<A> {
         // What counts later is how this release encodes the value: the entry may have fields of another one.
         let encoded = match decoded {
             Ok((id, Some(value))) => {
-                let encoded = entries::encode(&value).ok();
+                let encoded = encoding::comparable::<A>(&value).ok();
                 actor.entries().put_entry(&key, id, value);
                 encoded
             }

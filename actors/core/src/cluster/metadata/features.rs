@@ -50,6 +50,8 @@ pub(crate) mod later {
     pub const LINK_CHECKS: &str = "link-checks";
     /// The cluster records its number of copies, its modules and its lost data, and members report their condition.
     pub const CLUSTER_RECORD: &str = "cluster-record";
+    /// All values are written with their types, and the elements of entities can be migrated.
+    pub const TYPED_VALUES: &str = "typed-values";
 }
 
 /// The features that the target of a link needs if its source has them.
@@ -67,7 +69,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 10 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 11 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -80,7 +82,7 @@ pub fn own() -> BTreeSet<String> {
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
         .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
-        .chain(&[later::CLUSTER_RECORD])
+        .chain(&[later::CLUSTER_RECORD, later::TYPED_VALUES])
         .map(|name| (*name).to_owned())
         .collect()
 }
@@ -90,6 +92,12 @@ impl Metadata {
     pub fn lacking(&self, feature: &str, members: &[NodeId]) -> Vec<NodeId> {
         let has = |member: NodeId| self.said(member).is_some_and(|said| said.features.contains(feature));
         members.iter().copied().filter(|member| !has(*member)).collect()
+    }
+
+    /// Whether one of `members` has published features without this one. A member that has only just joined has not.
+    #[doc(hidden)]
+    pub fn is_known_to_lack(&self, feature: &str, members: &[NodeId]) -> bool {
+        self.distinct_statements(members).flatten().any(|said| !said.features.contains(feature))
     }
 
     /// The features that all of `members` have published. A member without a statement, or with one in an unknown

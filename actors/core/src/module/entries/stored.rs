@@ -51,6 +51,12 @@ impl Entry {
         prefixed(&self.key, &self.id)
     }
 
+    /// The same entry with another encoding of its value.
+    #[doc(hidden)]
+    pub fn map_value(self, encode: fn(Blob) -> Blob) -> Self {
+        Self { value: self.value.map(encode), ..self }
+    }
+
     /// The same entry in a version after `other`.
     pub fn after(self, other: CallId) -> Self {
         debug_assert!(self.changed.is_none(), "values that are joined have no order");

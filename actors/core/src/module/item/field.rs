@@ -8,6 +8,7 @@ mod extremes;
 pub use add_wins::{AddWinsMap, AddWinsSet};
 pub use extremes::{FromLeast, Least, Max, Min};
 
+use super::layout::Layout;
 use super::order::Ordered;
 use super::value;
 use crate::clock::hybrid::{HybridTime, Stamp};
@@ -111,6 +112,12 @@ pub trait Field: Clone + PartialEq + Default + Debug + Send + Sync + 'static {
         let _ = unused_id;
     }
 
+    /// What its encoding depends on. With the default, a change of its type is not noticed.
+    #[doc(hidden)]
+    fn layout() -> Layout {
+        Layout::default()
+    }
+
     /// The encoding, the same for equal values.
     fn encode(&self) -> Result<Vec<u8>, WireError>;
 
@@ -194,6 +201,10 @@ impl<T> Latest<T> {
 impl<T: Plain> Field for Latest<T> {
     const RULE: Rule = Rule::LARGEST;
 
+    fn layout() -> Layout {
+        Layout::named("Latest").with('v', Layout::compact::<T>())
+    }
+
     fn join(&mut self, other: Self) {
         let is_later = match self.written.cmp(&other.written) {
             // Stamps are unique, so this is the same value, or a writer has used one twice.
@@ -215,8 +226,8 @@ impl<T: Plain> Field for Latest<T> {
         let mut bytes = self.written.ordered();
         match &self.encoded {
             Some(encoded) => bytes.extend_from_slice(encoded),
-            None if value::is_simple::<T>() => codec::encode_into(&self.value, &mut bytes)?,
-            None => bytes.append(&mut value::encode(&self.value)?),
+            None if value::compact::is_simple::<T>() => codec::encode_into(&self.value, &mut bytes)?,
+            None => bytes.append(&mut value::compact::encode(&self.value)?),
         }
         Ok(bytes)
     }
@@ -224,8 +235,8 @@ impl<T: Plain> Field for Latest<T> {
     fn decode(mut bytes: &[u8]) -> Result<Self, WireError> {
         let written = Ordered::take(&mut bytes);
         let written = written.ok_or_else(|| WireError::Body("a field has no stamp".to_owned()))?;
-        let encoded = (!value::is_simple::<T>()).then(|| bytes.into());
-        Ok(Self { written, value: value::decode(bytes)?, encoded })
+        let encoded = (!value::compact::is_simple::<T>()).then(|| bytes.into());
+        Ok(Self { written, value: value::compact::decode(bytes)?, encoded })
     }
 }
 
@@ -246,6 +257,10 @@ pub struct Once<T>(pub T);
 impl<T: Plain> Field for Once<T> {
     const RULE: Rule = Rule::LARGEST;
 
+    fn layout() -> Layout {
+        Layout::named("Once").with('v', Layout::compact::<T>())
+    }
+
     fn join(&mut self, other: Self) {
         if *self == Self::default() || self.conflicts(&other) && self.encode().ok() < other.encode().ok() {
             *self = other;
@@ -258,11 +273,11 @@ impl<T: Plain> Field for Once<T> {
     }
 
     fn encode(&self) -> Result<Vec<u8>, WireError> {
-        value::encode(&self.0)
+        value::compact::encode(&self.0)
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        value::decode(bytes).map(Self)
+        value::compact::decode(bytes).map(Self)
     }
 }
 
@@ -297,6 +312,10 @@ impl Counter {
 impl Field for Counter {
     const RULE: Rule = <BTreeMap<ReplicaId, Max<u64>> as Field>::RULE;
 
+    fn layout() -> Layout {
+        Layout::named("Counter")
+    }
+
     fn move_counts(&mut self, unused_id: u64) {
         if !self.0.is_empty() {
             self.0 = BTreeMap::from([(ReplicaId(unused_id), Max(self.total()))]);
@@ -318,6 +337,10 @@ impl Field for Counter {
 
 impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field for BTreeMap<K, F> {
     const RULE: Rule = F::RULE.for_each();
+
+    fn layout() -> Layout {
+        Layout::named("BTreeMap").with('k', Layout::ordered::<K>()).with('v', F::layout())
+    }
 
     fn move_counts(&mut self, unused_id: u64) {
         self.values_mut().for_each(|field| field.move_counts(unused_id));
@@ -354,6 +377,10 @@ impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field f
 /// What any replica has added. Nothing can be taken out; see [`AddWinsSet`].
 impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static> Field for BTreeSet<K> {
     const RULE: Rule = Rule::LARGEST.for_each();
+
+    fn layout() -> Layout {
+        Layout::named("BTreeSet").with('k', Layout::ordered::<K>())
+    }
 
     fn join(&mut self, other: Self) {
         self.extend(other);
@@ -432,6 +459,10 @@ impl Lease {
 
 impl Field for Lease {
     const RULE: Rule = Rule::LARGEST.for_each();
+
+    fn layout() -> Layout {
+        Layout::named("Lease")
+    }
 
     fn join(&mut self, other: Self) {
         self.claim.join(other.claim);

@@ -3,9 +3,11 @@
 //! know a field keeps it and joins it by its rule.
 
 use super::field::{Field, Rule};
+use super::layout::{self, Layout};
 use super::order::Ordered;
 use crate::wire::WireError;
 use crate::wire::blob::Blob;
+use crate::wire::codec;
 use serde::{Deserialize, Serialize};
 
 /// The encoded fields of an item, sorted by name.
@@ -19,6 +21,9 @@ struct EncodedField {
     value: Blob,
 }
 
+/// Has the layouts of the other fields. Earlier releases keep it, like any field that they do not know.
+pub(super) const LAYOUTS_FIELD: &str = "\0layouts";
+
 impl Fields {
     /// Adds a field, unless it has its default value.
     pub fn put<F: Field>(&mut self, name: &'static str, field: &F) -> Result<(), WireError> {
@@ -28,6 +33,46 @@ impl Fields {
                 rule: F::RULE.number(),
                 value: field.encode()?.into(),
             });
+        }
+        Ok(())
+    }
+
+    /// Encodes the layouts of an item's fields, as a map by their names.
+    #[doc(hidden)]
+    pub fn encode_layouts(layouts: &[(&str, Layout)]) -> Vec<u8> {
+        let mut entries = Vec::from_iter(layouts.iter().map(|(name, layout)| (name, layout.text())));
+        entries.sort_unstable();
+
+        // Texts can always be encoded.
+        codec::encode(&entries).unwrap_or_default()
+    }
+
+    /// The layout of a part of the item's key.
+    #[doc(hidden)]
+    pub fn key_layout<K: Ordered>() -> Layout {
+        Layout::ordered::<K>()
+    }
+
+    pub(super) fn put_layouts(&mut self, layouts: Option<&'static [u8]>) {
+        let Some(layouts) = layouts else { return };
+        let [name, value] = [LAYOUTS_FIELD.as_bytes(), layouts].map(|it| Blob(bytes::Bytes::from_static(it)));
+        self.insert(EncodedField { name, rule: Rule::LARGEST.for_each().number(), value });
+    }
+
+    /// Refuses fields that were written with types whose bytes mean something else than those of `present`.
+    pub(super) fn check_layouts(&self, present: Option<&[u8]>) -> Result<(), WireError> {
+        let Some((stored, present)) = self.bytes_of(LAYOUTS_FIELD).zip(present) else { return Ok(()) };
+        if **stored == *present {
+            return Ok(());
+        }
+
+        let present: std::collections::BTreeMap<String, String> = codec::decode(present)?;
+        for (name, stored) in codec::decode::<Vec<(String, String)>>(stored)? {
+            let changed = present.get(&name).filter(|present| **present != stored);
+            if let Some(how) = changed.and_then(|present| layout::conflict(&stored, present)) {
+                let advice = "keep its type, or give the new field another name";
+                return Err(WireError::Body(format!("the field `{name}` {how}: {advice}")));
+            }
         }
         Ok(())
     }

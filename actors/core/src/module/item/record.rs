@@ -3,6 +3,7 @@
 
 use super::ItemFields;
 use super::fields::Fields;
+use super::fields::LAYOUTS_FIELD;
 use crate::clock::hybrid::HybridTime;
 use crate::module::outbox::Job;
 use crate::module::recovery::{Finding, Goal, Verdict};
@@ -57,13 +58,9 @@ impl<I: PartialEq> PartialEq for Record<I> {
 impl<I: ItemFields> Record<I> {
     /// An item written after the removal at `removed_at`.
     pub fn new(item: I, removed_at: HybridTime) -> Self {
-        Self {
-            removed_at,
-            is_removed: false,
-            content: Content::Item(item),
-            others: Fields::default(),
-            bytes: 0,
-        }
+        let mut others = Fields::default();
+        others.put_layouts(I::layouts());
+        Self { removed_at, is_removed: false, content: Content::Item(item), others, bytes: 0 }
     }
 
     pub(crate) fn of_job(job: Job) -> Self {
@@ -104,7 +101,12 @@ impl<I: ItemFields> Record<I> {
 
     /// The removal of an item.
     pub fn removal(name: (I::Key, I::Id), removed_at: HybridTime) -> Self {
-        Self { is_removed: true, ..Self::new(I::with_key(name.0, name.1), removed_at) }
+        // A removal has no layouts, so that any version of the program can read it.
+        Self {
+            is_removed: true,
+            others: Fields::default(),
+            ..Self::new(I::with_key(name.0, name.1), removed_at)
+        }
     }
 
     /// The item, if there is one at that time.
@@ -218,6 +220,7 @@ impl<I: ItemFields> Record<I> {
         let unknown_fields = |record: &Self| {
             let mut fields = record.others.clone();
             fields.take_bytes(SHORTENED_FIELD);
+            fields.take_bytes(LAYOUTS_FIELD);
             fields.take_bytes(ANEW_FIELD);
             fields
         };
@@ -333,6 +336,7 @@ impl<'de, I: ItemFields> Deserialize<'de> for Record<I> {
             return codec::decode(&job).map(Self::of_job).map_err(serde::de::Error::custom);
         }
 
+        fields.check_layouts(I::layouts()).map_err(serde::de::Error::custom)?;
         let bytes = fields.bytes();
         let item = I::take_fields(&mut fields).map_err(serde::de::Error::custom)?;
         Ok(Self { removed_at, is_removed, content: Content::Item(item), others: fields, bytes })

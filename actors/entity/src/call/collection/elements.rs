@@ -1,37 +1,35 @@
 //! What maps and logs share: encoded elements, which are stored rows with the changes of one call on top.
 
 use super::handle::{Handle, Shape};
+use super::scope::Reads;
 use super::scope::{self, Access, Pass};
+use super::untyped::{Types, Untyped};
 use crate::call::entity::Value;
+use crate::call::fields::whole;
 use crate::call::state;
+use crate::call::{encoding, growth};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::{KEY_BYTES_MAX, join};
 use crate::store::view::{Changes, scan_over};
 use bytes::Bytes;
-use ringwork_core::module::entries::decode;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, Visit};
-use serde::{Deserialize, Serialize, Serializer};
+use ringwork_http::front::problem::quoted;
+use serde::Serializer;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::rc::Rc;
 
-const ELEMENT_BYTES_MAX: usize = 1024 * 1024;
-/// For all rows of a call. A converted state can have a million small elements, and each row has the entity's key.
-const WRITTEN_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A converted state can have a million small elements, and each row has the entity's key.
 const CONVERTED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An iterator reads so many rows ahead at first, and then so many times as much, up to the bytes.
 const PAGE_GROWTH: usize = 8;
 const PAGE_BYTES: usize = 64 * 1024;
 
-/// Texts and numbers would otherwise get an encoding that does not say what they are, so their type could not change.
-#[derive(Serialize, Deserialize)]
-#[serde(transparent)]
-struct Element<V>(V);
-
 type Row = (Bytes, Bytes);
 
+#[derive(Clone)]
 pub(super) struct Elements {
     pub(super) handle: Cell<Handle>,
     /// With the prefix of its rows. `None` if it has none.
@@ -40,19 +38,25 @@ pub(super) struct Elements {
     /// It has no key below this one. Otherwise a loop that removes the first element would pass all earlier ones again.
     floor: RefCell<Bytes>,
     is_converted: bool,
+    /// Its elements were read from a plain list or map in the state.
+    pub(super) was_in_state: bool,
 }
 
 impl Elements {
     pub(super) fn new(handle: Handle) -> Self {
         let (stored, changes, floor, is_converted) = Default::default();
-        Self { handle: Cell::new(handle), stored, changes, floor, is_converted }
+        Self { handle: Cell::new(handle), stored, changes, floor, is_converted, was_in_state: false }
     }
 
     pub(super) fn open(text: &str, shape: Shape) -> Result<Self, String> {
         let (access, pass) = scope::current()?;
         let handle = Handle::parse(text).filter(|handle| handle.shape == shape);
-        let handle =
+        let mut handle =
             handle.ok_or_else(|| format!("something else is stored in place of a {}", shape.name()))?;
+        if pass == Pass::Read && handle.count == 0 {
+            handle.version = access.versions.get().of_program;
+            handle.conversion = None;
+        }
 
         let prefix = (pass == Pass::Read && handle.id != 0).then(|| access.address.element(handle.id, &[]));
         Ok(Self { stored: prefix.map(|prefix| (access, prefix)), ..Self::new(handle) })
@@ -81,14 +85,34 @@ impl Elements {
         }))
     }
 
-    pub(super) fn encode<V: Value>(&self, value: V) -> Bytes {
-        let _outside = scope::leave();
-        self.check(state::encode_changed(&Element(value), &[], None)).unwrap_or_default().into()
+    /// The key of a map or the number in a log, as operators write it.
+    pub(super) fn shown_key(&self, key: &[u8]) -> String {
+        let Handle { shape, id, .. } = self.handle.get();
+        let shown = match shape {
+            Shape::Log => whole::<u64>(key).map(Into::into),
+            Shape::Map => self
+                .access()
+                .and_then(|access| access.key_types.borrow().iter().find(|(of, _)| *of == id)?.1(key)),
+        };
+        shown.map_or_else(|| quoted(&key.escape_ascii().to_string()).to_string(), |shown| shown.to_string())
     }
 
-    pub(super) fn decode<V: Value>(&self, encoded: &[u8]) -> V {
+    pub(super) fn encode<V: Value>(&self, value: V) -> Bytes {
         let _outside = scope::leave();
-        self.readable(decode::<Element<V>>(encoded)).0
+        self.check(encoding::encode_stored(&value)).into()
+    }
+
+    pub(super) fn decode<V: Value>(&self, key: &[u8], stored: &[u8]) -> V {
+        self.readable(self.try_decode(stored).map_err(|why| self.with_advice(key, &why)))
+    }
+
+    fn with_advice(&self, key: &[u8], why: &str) -> String {
+        let discard = if self.handle.get().shape == Shape::Log { "discard_front" } else { "discard" };
+        format!(
+            "{}: {why}. Convert it, or use `set`, `{discard}`, 'entities set-element' or 'entities delete-element', \
+             which do not read it",
+            self.shown_key(key)
+        )
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
@@ -103,6 +127,14 @@ impl Elements {
 
     /// Replaces `before`, which is what [`Self::get`] returns.
     pub(super) fn put(&mut self, key: Bytes, before: Option<&[u8]>, after: Option<Bytes>) {
+        if scope::is_without_node() {
+            self.check(check_sizes(&key, after.as_deref()));
+        }
+        let after = match self.stamp() {
+            Some(version) => after.map(|after| state::with_version(version, after.into()).into()),
+            None => after,
+        };
+
         let bytes = |value: Option<&[u8]>| value.map_or(0, |value| key.len() + value.len()) as u64;
         let handle = self.handle.get_mut();
         handle.count = (handle.count + u64::from(after.is_some())).saturating_sub(before.is_some().into());
@@ -119,7 +151,7 @@ impl Elements {
         }
     }
 
-    /// Keeps the fields of the element that this program does not know.
+    /// Keeps the fields of the element that this program does not know, unless it is of an earlier version.
     pub(super) fn update<V: Value, R>(
         &mut self,
         key: Bytes,
@@ -127,21 +159,29 @@ impl Elements {
         change: impl FnOnce(&mut V) -> R,
     ) -> R {
         let _outside = scope::leave();
-        let mut element = Element(self.decode(stored));
-        let before = self.check(state::before_call(&element, stored));
+        let mut element = self.decode(&key, stored);
+        let (version, encoded) = state::split(stored);
+        let current = self.stamp().is_none_or(|present| present == version).then_some(encoded);
+        let before = self.check(state::before_call(&element, encoded));
 
-        let result = change(&mut element.0);
-        if let Some(after) = self.check(state::encode_changed(&element, &before, Some(stored))) {
+        let result = change(&mut element);
+        if let Some(after) = self.check(state::encode_changed(&element, &before, current)) {
             self.put(key, Some(stored), Some(after.into()));
         }
         result
     }
 
     pub(super) fn range(&self, unread: KeyRange) -> Rows<'_> {
-        Rows { elements: self, unread: Some(unread), page_rows: PAGE_GROWTH, read: Default::default() }
+        Rows {
+            elements: self,
+            unread: Some(unread),
+            page_rows: PAGE_GROWTH,
+            read: Default::default(),
+            taken: Reads::default(),
+        }
     }
 
-    fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) {
+    pub(super) fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) {
         let mut below = |visit: Visit<'_>| {
             let Some((access, prefix)) = &self.stored else { return Ok(()) };
             let row = |bound: &Bound<Bytes>, otherwise| match bound {
@@ -159,40 +199,68 @@ impl Elements {
 
     /// Hands the changes to the call.
     fn collect(&self, access: &Access) -> Result<(), EntityError> {
+        if self.stamp().is_some() {
+            access.needs_migration.set(true);
+        }
+
         let changes = self.changes.take();
         if changes.is_empty() {
             return Ok(());
         }
         let mut handle = self.handle.get();
-        handle.id = if handle.id == 0 { access.new_id() } else { handle.id };
+        if handle.id == 0 {
+            handle.id = access.new_id();
+            handle.version = access.versions.get().of_program;
+        }
         handle.revision += u64::from(!planted(Mutant::IgnoreChangedElements));
         self.handle.set(handle);
 
         let all = &mut *access.collected.borrow_mut();
         let (rows, bytes, bytes_max) = match self.is_converted {
             true => (&mut all.converted, &mut all.converted_bytes, CONVERTED_BYTES_MAX),
-            false => (&mut all.rows, &mut all.bytes, WRITTEN_BYTES_MAX),
+            false => (&mut all.rows, &mut all.bytes, growth::WRITTEN_BYTES.most),
         };
         for (key, value) in changes {
             let (row, value_bytes) =
                 (access.address.element(handle.id, &key), value.as_ref().map_or(0, Bytes::len));
             *bytes += row.len() + value_bytes;
-            EntityError::limit("bytes in the key of a map", key.len(), KEY_BYTES_MAX)?;
-            EntityError::limit("bytes in an element of a collection", value_bytes, ELEMENT_BYTES_MAX)?;
+            check_sizes(&key, value.as_deref())?;
+            access.measure(growth::ELEMENT_BYTES, value_bytes);
             EntityError::limit("or more bytes of collections are written by one call", *bytes, bytes_max)?;
             rows.insert(row, value);
         }
+        access.measure(growth::WRITTEN_BYTES, all.bytes);
         Ok(())
     }
 
-    pub(super) fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+    /// Does what a pass asks for, besides writing the handle.
+    fn take_part(&self, access: &Access, pass: Pass, types: fn() -> Types) {
+        match pass {
+            Pass::Write => access.check(self.collect(access)),
+            Pass::Lend if self.stored.is_some() => {
+                access.lent.borrow_mut().push(Untyped { elements: self.clone(), types: types() })
+            }
+            Pass::TakeBack => {
+                let lent = access.lent.borrow();
+                if let Ok(at) = lent.binary_search_by_key(&self.handle.get().id, |copy| copy.handle().id) {
+                    self.handle.set(lent[at].handle());
+                    self.changes.swap(&lent[at].elements.changes);
+                }
+            }
+            Pass::Read | Pass::Compare | Pass::Export | Pass::Lend => {}
+        }
+    }
+
+    pub(super) fn serialize<S: Serializer>(
+        &self,
+        serializer: S,
+        types: fn() -> Types,
+    ) -> Result<S::Ok, S::Error> {
         let (access, pass) = scope::current().map_err(serde::ser::Error::custom)?;
         if self.stored.as_ref().is_some_and(|(own, _)| !Rc::ptr_eq(own, &access)) {
             return Err(serde::ser::Error::custom("a `Map` or `Log` cannot be kept beyond its call"));
         }
-        if pass == Pass::Write {
-            access.check(self.collect(&access));
-        }
+        self.take_part(&access, pass, types);
 
         // Until it is used, a program that has a plain list or map in its place can read it.
         match self.handle.get() {
@@ -203,6 +271,11 @@ impl Elements {
     }
 }
 
+fn check_sizes(key: &[u8], stored: Option<&[u8]>) -> Result<(), EntityError> {
+    EntityError::limit("bytes in the key of a map", key.len(), KEY_BYTES_MAX)?;
+    growth::ELEMENT_BYTES.check(stored.map_or(0, |stored| state::split(stored).1.len()))
+}
+
 /// The keys and values of a range, which are read in pages from either end.
 pub(super) struct Rows<'a> {
     elements: &'a Elements,
@@ -210,6 +283,8 @@ pub(super) struct Rows<'a> {
     page_rows: usize,
     /// What is read from the low end and from the high one, the outermost row first.
     read: [VecDeque<Row>; 2],
+    /// Without a node nobody knows where a call begins, so each iterator has the limits of one.
+    taken: Reads,
 }
 
 impl Rows<'_> {
@@ -247,7 +322,12 @@ impl Rows<'_> {
         }
 
         let (key, value) = self.read[near].pop_front().or_else(|| self.read[1 - near].pop_back())?;
-        self.elements.access().inspect(|access| access.count_read(value.len()));
+        if let Some(access) = self.elements.access() {
+            access.count_read(value.len());
+        } else if scope::is_without_node() {
+            self.taken = self.taken.with_row(value.len());
+            self.elements.check(self.taken.check(|why| EntityError::Failed(why.to_owned())));
+        }
         Some((key, value))
     }
 }

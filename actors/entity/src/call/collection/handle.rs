@@ -34,18 +34,53 @@ pub(crate) struct Handle {
     pub(crate) bytes: u64,
     /// Rises with each call that changes an element. So equal states have equal elements.
     pub(crate) revision: u64,
+    /// All elements have at least this version of the entity. One that has a higher version says so itself.
+    pub(crate) version: u32,
+    /// What converts its older elements. It stays with the collection if a method moves that to another field.
+    pub(crate) conversion: Option<Assigned>,
+}
+
+/// Names a function with `#[convert(elements = …)]`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Assigned {
+    /// A hash of the field's name.
+    pub(crate) field: u32,
+    pub(crate) from: u32,
+}
+
+impl Assigned {
+    pub(crate) fn of(field: &str, from: u32) -> Self {
+        Self { field: xxhash_rust::xxh3::xxh3_64(field.as_bytes()) as u32, from }
+    }
 }
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { shape, key_type, id, first, count, bytes, revision } = self;
-        write!(f, "{PREFIX}{} {key_type} {id} {first} {count} {bytes} {revision}>", shape.name())
+        let Self { shape, key_type, id, first, count, bytes, revision, version, conversion } = self;
+        write!(f, "{PREFIX}{} {key_type} {id} {first} {count} {bytes} {revision}", shape.name())?;
+
+        // Earlier releases ignore these numbers.
+        match conversion {
+            Some(Assigned { field, from }) => write!(f, " {version} {field} {from}>"),
+            None if *version > 1 => write!(f, " {version}>"),
+            None => f.write_str(">"),
+        }
     }
 }
 
 impl Handle {
     pub(crate) const fn empty(shape: Shape) -> Self {
-        Self { shape, key_type: 0, id: 0, first: 0, count: 0, bytes: 0, revision: 0 }
+        Self {
+            shape,
+            key_type: 0,
+            id: 0,
+            first: 0,
+            count: 0,
+            bytes: 0,
+            revision: 0,
+            version: 1,
+            conversion: None,
+        }
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -53,7 +88,7 @@ impl Handle {
         let name = words.next()?;
         let shape = [Shape::Map, Shape::Log].into_iter().find(|shape| shape.name() == name)?;
 
-        let mut next = || words.next()?.parse().ok();
+        let mut next = || words.next()?.parse::<u64>().ok();
         Some(Self {
             shape,
             key_type: next()?,
@@ -62,6 +97,10 @@ impl Handle {
             count: next()?,
             bytes: next()?,
             revision: next()?,
+            version: next().unwrap_or(1) as u32,
+            conversion: next()
+                .zip(next())
+                .map(|(field, from)| Assigned { field: field as u32, from: from as u32 }),
         })
     }
 

@@ -1,8 +1,10 @@
 //! A list that grows at its end, and whose elements are rows.
 
+use super::Collection;
 use super::elements::{BothEnds, Elements};
 use super::handle::{Handle, Shape};
 use super::scope;
+use super::untyped::Types;
 use crate::call::entity::Value;
 use crate::call::fields::whole;
 use crate::store::rows::between;
@@ -83,7 +85,19 @@ impl<T: Value> Log<T> {
 
     /// A copy of the element. To change it, use [`Self::update`].
     pub fn get(&self, number: u64) -> Option<T> {
-        self.encoded(number).map(|element| self.0.decode(&element))
+        self.encoded(number).map(|element| self.0.decode(&key(number), &element))
+    }
+
+    /// Like [`Self::get`], but an element that this program cannot read is an `Err`, and the call goes on.
+    pub fn try_get(&self, number: u64) -> Result<Option<T>, String> {
+        self.encoded(number).map(|element| self.0.try_decode(&element)).transpose()
+    }
+
+    /// Replaces an element without decoding it, also one that cannot be read. Returns whether there is such a number.
+    pub fn set(&mut self, number: u64, element: T) -> bool {
+        let Some(before) = self.encoded(number) else { return false };
+        self.0.put(key(number), Some(&before), Some(self.0.encode(element)));
+        true
     }
 
     /// Changes an element, and returns what `change` does; `None` if there is no such number.
@@ -94,10 +108,20 @@ impl<T: Value> Log<T> {
     /// Removes the oldest element, and returns it.
     pub fn pop_front(&mut self) -> Option<T> {
         let number = self.numbers().start;
+        self.take_front().map(|element| self.0.decode(&key(number), &element))
+    }
+
+    /// Removes the oldest element without decoding it, also one that cannot be read. Returns whether there was one.
+    pub fn discard_front(&mut self) -> bool {
+        self.take_front().is_some()
+    }
+
+    fn take_front(&mut self) -> Option<Bytes> {
+        let number = self.numbers().start;
         let before = self.encoded(number)?;
         self.0.put(key(number), Some(&before), None);
         self.0.handle.get_mut().first += 1;
-        Some(self.0.decode(&before))
+        Some(before)
     }
 
     /// Removes all elements, however many there are. The numbers go on. The space is freed in the background.
@@ -128,7 +152,8 @@ impl<T: Value> Log<T> {
         BothEnds(move |direction| {
             let number = if direction == Direction::Ascending { left.next() } else { left.next_back() }?;
             let row = rows.next_in(direction).filter(|(key, _)| whole(key) == Some(number));
-            Some((number, self.0.decode(&self.present(number, row).1)))
+            let (key, element) = self.present(number, row);
+            Some((number, self.0.decode(&key, &element)))
         })
     }
 
@@ -138,6 +163,14 @@ impl<T: Value> Log<T> {
 
     fn present<R>(&self, number: u64, row: Option<R>) -> R {
         self.0.readable(row.ok_or_else(|| format!("number {number} is missing")))
+    }
+}
+
+impl<T> Collection for Log<T> {
+    type Element = T;
+
+    fn assign<Old>(&self, field: &str, from: u32, _: fn(Old) -> T) {
+        self.0.assign(field, from);
     }
 }
 
@@ -158,7 +191,7 @@ impl<T: Value> FromIterator<T> for Log<T> {
 impl<T: Value> Serialize for Log<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (scope::is_export(), self.numbers().start) {
-            (false, _) => self.0.serialize(serializer),
+            (false, _) => self.0.serialize(serializer, Types::of::<u64, T>),
             (true, 0) => serializer.collect_seq(self.iter().map(|(_, element)| element)),
             (true, first) => Numbered { first, elements: self.iter().map(|(_, element)| element).collect() }
                 .serialize(serializer),
@@ -205,6 +238,7 @@ impl<'de, T: Value> Visitor<'de> for HandleOrList<T> {
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<Self::Value, A::Error> {
         while let Some(element) = elements.next_element()? {
             self.0.push(element);
+            self.0.0.was_in_state = true;
         }
         Ok(self.0)
     }

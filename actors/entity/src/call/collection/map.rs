@@ -1,12 +1,17 @@
 //! A sorted map whose entries are rows.
 
+use super::Collection;
 use super::elements::{BothEnds, Elements};
 use super::handle::{Handle, Shape};
 use super::scope;
+use super::untyped::Types;
 use crate::call::entity::Value;
 use crate::call::fields::{Fields, encoding_of, storable, whole};
+use bytes::Bytes;
+use ringwork_core::internal::layout::has_own_order;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::store::KeyRange;
+use ringwork_core::module::store::{Direction, Flow};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::any::TypeId;
@@ -63,7 +68,13 @@ impl<K: Ordered, V: Value> Map<K, V> {
 
     /// A copy of the value. To change it, use [`Self::update`].
     pub fn get<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Option<V> {
-        self.0.get(&key.to_owned().ordered()).map(|value| self.0.decode(&value))
+        let key = key.to_owned().ordered();
+        self.0.get(&key).map(|value| self.0.decode(&key, &value))
+    }
+
+    /// Like [`Self::get`], but a value that this program cannot read is an `Err` with the reason, and the call goes on.
+    pub fn try_get<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Result<Option<V>, String> {
+        self.0.get(&key.to_owned().ordered()).map(|value| self.0.try_decode(&value)).transpose()
     }
 
     /// Whether it has this key.
@@ -73,10 +84,20 @@ impl<K: Ordered, V: Value> Map<K, V> {
 
     /// Sets a value, and returns the one that it replaces.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (key, value) = (storable(&key), self.0.encode(value));
+        let key = Bytes::from(storable(&key));
+        self.replace(key.clone(), value).map(|before| self.0.decode(&key, &before))
+    }
+
+    /// Sets a value without decoding the one that it replaces. So it also replaces one that cannot be read.
+    pub fn set(&mut self, key: K, value: V) {
+        self.replace(storable(&key).into(), value);
+    }
+
+    fn replace(&mut self, key: Bytes, value: V) -> Option<Bytes> {
+        let after = self.0.encode(value);
         let before = self.0.get(&key);
-        self.0.put(key.into(), before.as_deref(), Some(value));
-        before.map(|value| self.0.decode(&value))
+        self.0.put(key, before.as_deref(), Some(after));
+        before
     }
 
     /// Changes a value, and returns what `change` does; `None` if there is no such key.
@@ -109,8 +130,17 @@ impl<K: Ordered, V: Value> Map<K, V> {
     pub fn remove<Q: ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<V> {
         let key = key.to_owned().ordered();
         let before = self.0.get(&key)?;
+        let value = self.0.decode(&key, &before);
         self.0.put(key.into(), Some(&before), None);
-        Some(self.0.decode(&before))
+        Some(value)
+    }
+
+    /// Removes an entry without decoding it, also one that cannot be read. Returns whether it was there.
+    pub fn discard<Q: ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> bool {
+        let key = key.to_owned().ordered();
+        let Some(before) = self.0.get(&key) else { return false };
+        self.0.put(key.into(), Some(&before), None);
+        true
     }
 
     /// Removes all entries, however many there are. Their space is freed in the background.
@@ -121,6 +151,16 @@ impl<K: Ordered, V: Value> Map<K, V> {
     /// The entries in the order of their keys. They are read as the iterator is used, also with `rev`.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (K, V)> {
         self.entries(KeyRange::all())
+    }
+
+    /// The keys in their order. The values are not decoded, but they count as read.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
+        let mut rows = self.0.range(KeyRange::all());
+        BothEnds(move |direction| Some(self.decode_key(&rows.next_in(direction)?.0)))
+    }
+
+    fn decode_key(&self, key: &[u8]) -> K {
+        self.0.readable(whole(key).ok_or("its key has another type"))
     }
 
     /// Like [`Self::iter`], for a range of keys.
@@ -145,14 +185,14 @@ impl<K: Ordered, V: Value> Map<K, V> {
         let mut rows = self.0.range(range);
         BothEnds(move |direction| {
             let (key, value) = rows.next_in(direction)?;
-            Some((self.0.readable(whole(&key).ok_or("its key has another type")), self.0.decode(&value)))
+            Some((self.decode_key(&key), self.0.decode(&key, &value)))
         })
     }
 }
 
 impl<K: Ordered, V: Value> Extend<(K, V)> for Map<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
-        entries.into_iter().for_each(|(key, value)| drop(self.insert(key, value)));
+        entries.into_iter().for_each(|(key, value)| self.set(key, value));
     }
 }
 
@@ -167,7 +207,7 @@ impl<K: Ordered, V: Value> FromIterator<(K, V)> for Map<K, V> {
 impl<K: Ordered + Value, V: Value> Serialize for Map<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match scope::is_export() {
-            false => self.0.serialize(serializer),
+            false => self.0.serialize(serializer, Types::of::<K, V>),
             true if TypeId::of::<K>() == TypeId::of::<String>() => serializer.collect_map(self.iter()),
             true => serializer.collect_seq(self.iter()),
         }
@@ -178,6 +218,26 @@ impl<'de, K: Ordered + Value, V: Value> Deserialize<'de> for Map<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         scope::current().map_err(D::Error::custom)?;
         deserializer.deserialize_any(HandleOrEntries(Self::default()))
+    }
+}
+
+/// The name of an author's own type says nothing about its encoding. If that had changed, all keys would seem absent.
+fn reads_first_key<K: Ordered>(elements: &Elements) -> bool {
+    let mut is_readable = true;
+    if elements.access().is_some() && has_own_order(std::any::type_name::<K>()) {
+        elements.scan(&KeyRange::all(), Direction::Ascending, &mut |key, _| {
+            is_readable = whole::<K>(key).is_some();
+            Flow::Break(())
+        });
+    }
+    is_readable
+}
+
+impl<K, V> Collection for Map<K, V> {
+    type Element = V;
+
+    fn assign<Old>(&self, field: &str, from: u32, _: fn(Old) -> V) {
+        self.0.assign(field, from);
     }
 }
 
@@ -192,7 +252,9 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
         let elements = Elements::open(text, Shape::Map).map_err(E::custom)?;
-        if elements.handle.get().key_type != self.0.0.handle.get().key_type {
+        if elements.handle.get().key_type != self.0.0.handle.get().key_type
+            || !reads_first_key::<K>(&elements)
+        {
             let why = "the stored keys of a map have another type; add a new map in place of changing it";
             return if elements.len() == 0 { Ok(self.0) } else { Err(E::custom(why)) };
         }
@@ -206,14 +268,16 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
     /// JSON has only texts as the keys of a map.
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = pairs.next_element()? {
-            self.0.insert(key, value);
+            self.0.set(key, value);
+            self.0.0.was_in_state = true;
         }
         Ok(self.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = entries.next_entry()? {
-            self.0.insert(key, value);
+            self.0.set(key, value);
+            self.0.0.was_in_state = true;
         }
         Ok(self.0)
     }

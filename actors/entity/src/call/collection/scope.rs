@@ -1,6 +1,10 @@
 //! Connects the collections of a state with their call. serde passes no context, so the thread has it while a state is
 //! decoded or encoded. Neither of these awaits.
 
+use super::untyped::Untyped;
+use crate::call::entity::ElementConversion;
+use crate::call::growth::{self, Limit, NearLimit};
+use crate::call::state;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
@@ -10,9 +14,9 @@ use ringwork_core::module::item::order::Ordered;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// What one call may read of its collections.
-const READ_ROWS_MAX: usize = 10_000;
-const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// What the conversion of one state may read. It keeps its thread from other keys meanwhile.
+const CONVERTED_ROWS_MAX: usize = 100_000;
+const CONVERTED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Shows the encoded key of a map to an operator.
 pub(crate) type ShowKey = fn(&[u8]) -> Option<serde_json::Value>;
@@ -29,12 +33,54 @@ pub(crate) struct Collected {
     pub(super) converted_bytes: usize,
 }
 
+/// The versions that meet in one call.
+#[derive(Clone, Copy)]
+pub(super) struct Versions {
+    pub(super) of_program: u32,
+    pub(super) of_state: u32,
+    pub(super) conversions: &'static [ElementConversion],
+}
+
+/// How much was read of collections.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Reads {
+    rows: usize,
+    bytes: usize,
+}
+
+impl Reads {
+    pub(super) fn with_row(self, bytes: usize) -> Self {
+        Self { rows: self.rows + 1, bytes: self.bytes + bytes }
+    }
+
+    /// `unconvertible` makes the error for a conversion that reads too much.
+    pub(super) fn check(self, unconvertible: impl FnOnce(&str) -> EntityError) -> Result<(), EntityError> {
+        if !IS_CONVERTING.get() {
+            return growth::READ_ELEMENTS.check(self.rows).and(growth::READ_BYTES.check(self.bytes));
+        }
+        if self.rows <= CONVERTED_ROWS_MAX && self.bytes <= CONVERTED_BYTES_MAX {
+            return Ok(());
+        }
+        Err(unconvertible(&format!(
+            "its `#[convert]` reads more than {CONVERTED_ROWS_MAX} elements or {CONVERTED_BYTES_MAX} bytes. Move \
+             the collection as it is, and convert it with `#[convert(from = …, elements = field)]`"
+        )))
+    }
+}
+
 /// The access of one call to the elements of its key.
 pub(crate) struct Access {
     pub(crate) view: Rc<View>,
     pub(crate) address: Address,
     call: CallId,
-    rows_and_bytes_read: Cell<(usize, usize)>,
+    pub(super) versions: Cell<Versions>,
+    read_by_method: Cell<Reads>,
+    read_by_conversion: Cell<Reads>,
+    pub(crate) near_limit: Cell<Option<NearLimit>>,
+    /// Whether the leader should convert the key in the background.
+    pub(crate) needs_migration: Cell<bool>,
+    /// The collections between [`Pass::Lend`] and [`Pass::TakeBack`].
+    pub(super) lent: RefCell<Vec<Untyped>>,
     /// It fails the call even if the method has caught the panic.
     failure: RefCell<Option<EntityError>>,
     pub(crate) collected: RefCell<Collected>,
@@ -53,12 +99,47 @@ pub(crate) enum Pass {
     Write,
     /// Collections write all their elements, without the limits of a call.
     Export,
+    /// Collections that have rows hand out copies of themselves.
+    Lend,
+    /// They take on what was changed in those copies.
+    TakeBack,
 }
 
 type Scope = Option<(Rc<Access>, Pass)>;
 
 thread_local! {
     static SCOPE: RefCell<Scope> = const { RefCell::new(None) };
+    static IS_CONVERTING: Cell<bool> = const { Cell::new(false) };
+    static ACCESS_COUNT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Exists while a function with `#[convert]` runs.
+pub struct Converting {
+    was_converting: bool,
+}
+
+impl Converting {
+    /// Marks this thread until the result is dropped.
+    pub fn begin() -> Self {
+        Self { was_converting: IS_CONVERTING.replace(true) }
+    }
+}
+
+impl Drop for Converting {
+    fn drop(&mut self) {
+        IS_CONVERTING.set(self.was_converting);
+    }
+}
+
+/// Whether no call is under way, as in a unit test. Nothing will be stored then, so collections check the limits.
+pub(super) fn is_without_node() -> bool {
+    ACCESS_COUNT.get() == 0
+}
+
+impl Drop for Access {
+    fn drop(&mut self) {
+        ACCESS_COUNT.set(ACCESS_COUNT.get() - 1);
+    }
 }
 
 /// Ends a pass when it is dropped.
@@ -87,8 +168,28 @@ pub(super) fn is_export() -> bool {
 
 impl Access {
     pub(crate) fn new(view: Rc<View>, address: Address, call: CallId) -> Rc<Self> {
-        let (rows_and_bytes_read, failure, collected, key_types) = Default::default();
-        Rc::new(Self { view, address, call, rows_and_bytes_read, failure, collected, key_types })
+        ACCESS_COUNT.set(ACCESS_COUNT.get() + 1);
+        Rc::new(Self {
+            view,
+            address,
+            call,
+            versions: Cell::new(Versions { of_program: 1, of_state: 1, conversions: &[] }),
+            read_by_method: Cell::default(),
+            read_by_conversion: Cell::default(),
+            near_limit: Cell::new(None),
+            needs_migration: Cell::new(false),
+            lent: RefCell::default(),
+            failure: RefCell::default(),
+            collected: RefCell::default(),
+            key_types: RefCell::default(),
+        })
+    }
+
+    /// Remembers if the call comes near a limit.
+    pub(crate) fn measure(&self, limit: Limit, found: usize) {
+        if let Some(near) = limit.near(found) {
+            self.near_limit.set(Some(near));
+        }
     }
 
     pub(crate) fn enter(self: &Rc<Self>, pass: Pass) -> Entered {
@@ -111,10 +212,18 @@ impl Access {
         if is_export() {
             return;
         }
-        self.rows_and_bytes_read.update(|(rows, bytes)| (rows + 1, bytes + row_bytes));
-        let (rows, bytes) = self.rows_and_bytes_read.get();
-        self.check(EntityError::limit("elements of collections are read by one call", rows, READ_ROWS_MAX));
-        self.check(EntityError::limit("bytes of collections are read by one call", bytes, READ_BYTES_MAX));
+        let counter = if IS_CONVERTING.get() { &self.read_by_conversion } else { &self.read_by_method };
+        let reads = counter.get().with_row(row_bytes);
+        counter.set(reads);
+        self.check(reads.check(|why| state::unreadable(self.address.parts(), why)));
+
+        if !IS_CONVERTING.get() {
+            self.measure(growth::READ_ELEMENTS, reads.rows);
+            self.measure(growth::READ_BYTES, reads.bytes);
+        } else if reads.rows > growth::READ_ELEMENTS.most || reads.bytes > growth::READ_BYTES.most {
+            // Otherwise each read of the key would convert it again.
+            self.needs_migration.set(true);
+        }
     }
 
     /// The rows of a deleted collection stay for a while, so no id may return. A counter would have to outlast its key.

@@ -151,10 +151,13 @@ impl Claim<'_> {
         self.commit().await;
         self.or_stop(Ok(())).await;
 
+        let steps = usize::from(self.entry().record.kind == crate::store::runs::AwaitKind::Step);
         self.progress().attempts_begun += 1;
+        self.progress().steps_begun += steps;
         let result = work.await;
         let mut progress = self.progress();
         progress.attempts_begun -= 1;
+        progress.steps_begun -= steps;
         progress.attempts -= 1;
         result
     }

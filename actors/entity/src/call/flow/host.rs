@@ -58,6 +58,14 @@ pub(crate) trait Host {
     fn step<'a>(&'a self, name: &'a str, id: CallId, within: Duration, work: Attempt<'a>) -> Attempt<'a>;
 }
 
+/// Gives the result of the step with this name and id.
+pub(crate) type StepStubs = Rc<dyn Fn(&str, CallId) -> Result<Blob, String>>;
+
+thread_local! {
+    /// A rehearsal sets it. Its runs are those of real customers, so the work of their steps must not run.
+    pub(crate) static STEP_STUBS: RefCell<Option<StepStubs>> = const { RefCell::new(None) };
+}
+
 /// The places for calls, by their keys.
 pub(crate) type Receivers = Rc<RefCell<BTreeMap<Address, Weak<Semaphore>>>>;
 
@@ -70,6 +78,8 @@ pub(crate) struct NodeHost {
     /// The leader renews it before the run's next turn.
     pub(crate) state: RefCell<Option<Bytes>>,
     pub(crate) receivers: Receivers,
+    /// Whether the work of a step has begun since the leader last took this.
+    pub(crate) has_begun_step: std::cell::Cell<bool>,
 }
 
 impl NodeHost {
@@ -132,8 +142,15 @@ impl Host for NodeHost {
         })
     }
 
-    fn step<'a>(&'a self, _: &'a str, _: CallId, within: Duration, work: Attempt<'a>) -> Attempt<'a> {
+    fn step<'a>(&'a self, name: &'a str, id: CallId, within: Duration, work: Attempt<'a>) -> Attempt<'a> {
+        if cfg!(feature = "simulation")
+            && let Some(stubs) = STEP_STUBS.with_borrow(Clone::clone)
+        {
+            return Box::pin(async move { stubs(name, id) });
+        }
+
         Box::pin(async move {
+            self.has_begun_step.set(true);
             timeout(within, work).await.map_err(|_| format!("it has not ended within {within:?}"))?
         })
     }

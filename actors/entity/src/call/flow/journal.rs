@@ -4,7 +4,6 @@ use super::host::Host;
 use crate::call::entity::Value;
 use crate::store::runs::{AwaitKind, End, NAME_BYTES_MAX, Record, Run};
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::decode;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::problem::quoted;
@@ -27,7 +26,8 @@ pub(super) const FIRST_NEW_TURN: usize = usize::MAX / 2;
 pub(crate) struct Entry {
     pub(crate) name: Rc<str>,
     pub(crate) record: Record,
-    is_claimed: bool,
+    /// Whether the function has come to this await since it last began.
+    pub(crate) is_claimed: bool,
 }
 
 #[derive(Default)]
@@ -46,6 +46,8 @@ pub(crate) struct Progress {
     /// The steps and calls that run, or wait for their turn; and those that run.
     pub(super) attempts: usize,
     pub(crate) attempts_begun: usize,
+    /// The steps among the latter. Unlike calls, they take effect again if another leader repeats them.
+    pub(crate) steps_begun: usize,
     /// The number of the next result that is recorded, and that of the next one that is replayed.
     ended: usize,
     pub(super) replayed: usize,
@@ -180,7 +182,8 @@ impl Claim<'_> {
     pub(super) async fn decoded<T: Value>(&self, value: Blob) -> T {
         let advice = "Keep its type, with new fields as an `Option`, or give it another name to do it again";
         self.or_stop(
-            decode(&value).map_err(|why| format!("its recorded result cannot be read: {why}. {advice}")),
+            ringwork_core::internal::value::read(&value)
+                .map_err(|why| format!("its recorded result cannot be read: {why}. {advice}")),
         )
         .await
     }

@@ -1,12 +1,10 @@
 //! An encoded value without its type, in either of the two formats that have the names of fields.
 
+use crate::call::encoding::JSON_PREFIX;
 use crate::call::encoding::{NAMED_PREFIX, named};
 use crate::error::EntityError;
 use rmpv::Value;
 use serde::Serialize;
-
-/// Precedes JSON, which [`crate::call::encoding::encode`] uses for the few types that need a readable format.
-pub(super) const JSON_PREFIX: &[u8] = b"\xff\0json\0";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {

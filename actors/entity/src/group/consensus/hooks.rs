@@ -9,6 +9,7 @@ use crate::error::EntityError;
 use crate::group::leader;
 use crate::group::leader::Background;
 use crate::group::node_state::Summary;
+use crate::group::notices::Concern;
 use crate::group::operate::{backup, outbox};
 use crate::group::worker::{Change, Event};
 use crate::store::disk::logs_id;
@@ -254,7 +255,9 @@ impl Health for Consensus {
             self.obstacle(&state).into_iter().chain(self.unconfirmed_copy()).chain(self.forgotten_groups());
         let has_indexes = self.local.entities.values().any(|kind| !kind.indexes.is_empty());
         let outdated = self.local.caller.upgrade().err().filter(|_| self.exist());
+        let of_keys = locked(&self.local.notices).findings(self.local.node.clock.moment());
         found
+            .chain(of_keys)
             .chain(is_claimant.then(|| self.exposed_groups(&state)).flatten().map(|text| (false, text)))
             .chain(outdated.map(|outdated| (has_indexes, lack_of_features(outdated))))
             .chain(obstacles.chain(self.stuck_build()).chain(self.too_many_groups()).map(|why| (true, why)))
@@ -341,6 +344,24 @@ impl Health for Consensus {
             metrics.gauge(&format!("entity_{name}"), help).set(value);
         }
 
+        for (name, help, concern) in [
+            (
+                "near_limit",
+                "Keys that have used three quarters of a limit in the last hour.",
+                Concern::NearLimit,
+            ),
+            (
+                "beyond_limit",
+                "Keys that have refused a call for a limit in the last hour.",
+                Concern::BeyondLimit,
+            ),
+            ("unindexed", "Keys whose index terms cannot be computed.", Concern::Unindexed),
+            ("unmigrated", "Keys whose migration has failed in the last hour.", Concern::Unmigrated),
+        ] {
+            let count = locked(&self.local.notices).count(concern, self.local.node.clock.moment());
+            metrics.gauge(&format!("entity_keys_{name}"), help).set(count);
+        }
+
         let Lags { archive_seconds, standby_seconds, .. } = self.lags();
         for (name, help, seconds) in [
             (
@@ -370,6 +391,11 @@ impl Health for Consensus {
                 "run_failures",
                 "Backoffs of workflow runs, after a failed attempt or a bug.",
                 &counters.run_failures,
+            ),
+            (
+                "migration_steps",
+                "Steps that have converted a state, or up to 64 elements.",
+                &counters.migration_steps,
             ),
             ("leaderships", "Elections that this node has won.", &counters.leaderships),
             ("raft_messages", "Raft messages that this node has sent.", &counters.messages),

@@ -93,6 +93,8 @@ impl EntityBuilder for Registry {
                 strangers: Default::default(),
                 unusable: Default::default(),
                 stuck_build: Default::default(),
+                notices: Default::default(),
+                migration_step_at: Default::default(),
                 shared: self.shared,
                 summaries: Mutex::new(vec![Summary::default(); node.spawner.shard_count()]),
                 draw: Mutex::new(Draw::from_seed(seed)),

@@ -8,10 +8,13 @@ use super::pending::Deferred;
 use super::{Background, Completion, Leader};
 use crate::call::collection::scope::Access;
 use crate::call::context::Context;
+use crate::call::growth;
 use crate::call::inner_calls::{Origin, Rows};
 use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, PUT, SET};
+use crate::call::method::{MIGRATE, REPAIR_ELEMENT, is_repair};
 use crate::call::protocol::{Answer, Call, EVENTS, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
+use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
 use futures_util::FutureExt;
@@ -86,6 +89,8 @@ impl Leader {
             DELETE => Some(&Method::DELETE),
             ELEMENTS => Some(kind.map_or(&Method::ELEMENTS, |kind| &kind.elements)),
             EVENTS => kind.map(|kind| &kind.events),
+            MIGRATE => kind.map(|kind| &kind.migrate),
+            REPAIR_ELEMENT => kind.map(|kind| &kind.repair_element),
             PUT => kind.map(|kind| &kind.put),
             SET => kind.map(|kind| &kind.set),
             name => kind.and_then(|kind| kind.methods.iter().find(|method| method.name == name)),
@@ -353,6 +358,8 @@ impl Leader {
     }
 
     fn finish(&mut self, invocation: Invocation, outcome: Result<Outcome, Fault>, origin: Option<&Origin>) {
+        let changes_key =
+            outcome.as_ref().is_ok_and(|outcome| outcome.state.is_some() || outcome.effects.deletes);
         let answer = outcome.and_then(|outcome| {
             origin.map(|origin| origin.check(outcome.is_error)).transpose()?;
             Ok(self.store(&invocation.call, outcome)?)
@@ -367,7 +374,8 @@ impl Leader {
             Err(Fault::Error(error)) if crate::call::state::is_unusable(error) => {
                 *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.now()));
             }
-            Ok(_) if [SET, PUT, DELETE].contains(&method.as_str()) => {
+            Ok(_) if changes_key && is_repair(method) => {
+                locked(&self.local.notices).remove(address, |_| true);
                 locked(&self.local.unusable).take_if(|(unusable, ..)| unusable == address);
             }
             _ => {}
@@ -380,6 +388,10 @@ impl Leader {
         if let Some(Fault::Error(EntityError::Failed(why))) = fault {
             self.local.counters.failures.fetch_add(1, Relaxed);
             tracing::warn!(entity = address.entity(), key = address.key(), why, "a call has failed");
+        } else if let Some(Fault::Error(error)) = fault
+            && growth::is_exceeded(error)
+        {
+            self.local.notice(Concern::BeyondLimit, address, error);
         }
     }
 
@@ -389,6 +401,10 @@ impl Leader {
         }
 
         let Invocation { call, reply, .. } = invocation;
+        if call.method == MIGRATE {
+            return self.end_migration_step(&call.address, answer);
+        }
+
         match (call.identity, answer) {
             (Identity::Timer(job), Err(Fault::Error(error))) => {
                 self.end_job(call.address, *job, Attempted::Alone(Err(error.to_string())))

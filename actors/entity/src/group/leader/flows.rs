@@ -38,8 +38,7 @@ use tokio::time::{Sleep, sleep};
 const TURNS_WITHIN: Duration = Duration::from_millis(10);
 /// An older commit does not show that this replica still leads.
 const COMMIT_COUNTS_FOR: Duration = Duration::from_millis(250);
-/// A planned change of the leader waits for attempts that are younger, and interrupts the others.
-const YOUNG_FOR: Duration = Duration::from_secs(1);
+
 /// The records of a longer run are left to the sweep.
 const REMOVED_RECORDS_MAX: usize = 32;
 const HELD_BACK_MS: u64 = 1000;
@@ -75,7 +74,8 @@ struct Active {
     /// Those that have ended since its last turn.
     commits: Vec<Commit>,
     commits_ended: u64,
-    committed_at: Moment,
+    /// It is set while any of its steps runs.
+    underway: Option<super::handover::Underway>,
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
@@ -109,13 +109,6 @@ impl Flows {
     pub(super) fn execution(&self, id: CallId) -> Option<&Execution> {
         self.active.get(&id)?.execution.as_ref().map(|(execution, ..)| execution)
     }
-
-    pub(super) fn has_young_attempts(&self, now: Moment) -> bool {
-        let young = self.active.iter().filter(|(_, active)| now < active.committed_at + YOUNG_FOR);
-        young
-            .filter_map(|(id, _)| self.execution(*id))
-            .any(|it| it.journal.progress.borrow().attempts_begun > 0)
-    }
 }
 
 fn stuck(why: String) -> Waits {
@@ -144,9 +137,10 @@ impl Leader {
             elements: self.pending.elements.clone(),
             state: Default::default(),
             receivers: self.flows.receivers.clone(),
+            has_begun_step: Cell::new(false),
         });
         self.flows.activations += 1;
-        let (number, committed_at) = (self.flows.activations, self.now());
+        let number = self.flows.activations;
         let (execution, has_changed, is_ready, commits, commits_ended, alarm) = Default::default();
         let active = Active {
             number,
@@ -158,7 +152,7 @@ impl Leader {
             is_ready,
             commits,
             commits_ended,
-            committed_at,
+            underway: None,
             alarm,
         };
         self.flows.active.insert(id, Box::new(active));
@@ -185,6 +179,9 @@ impl Leader {
         {
             let Some(mut active) = self.flows.active.remove(&id) else { continue };
             active.is_ready = false;
+            let underway = self.handover.count(&self.local.node.modules.draining);
+            let may_begin = may_begin && self.handover.allows_more(&self.local.node.modules.draining);
+
             for commit in std::mem::take(&mut active.commits) {
                 match may_begin {
                     true => self.take_commit(&mut active, commit),
@@ -194,7 +191,17 @@ impl Leader {
                 }
             }
 
-            match self.turn(&mut active, may_begin).inspect_err(|error| self.rescan_later(error)) {
+            let stays = self.turn(&mut active, may_begin).inspect_err(|error| self.rescan_later(error));
+            // A quick step begins and ends within one turn.
+            let had_steps = active.underway.take().is_some() | active.host.has_begun_step.take();
+            if active.execution.as_ref().is_some_and(|(it, ..)| it.journal.progress.borrow().steps_begun > 0)
+            {
+                active.underway = Some(underway);
+            } else if had_steps {
+                self.pending.end_when_stored(underway);
+            }
+
+            match stays {
                 Ok(true) => _ = self.flows.active.insert(id, active),
                 _ => self.jobs.end_run(&active.accounts),
             }
@@ -219,7 +226,7 @@ impl Leader {
         if commit.asked_at.is_some_and(|at| at + COMMIT_COUNTS_FOR < now) {
             return self.pending.defer(Deferred::Run(Commit { asked_at: None, ..commit }));
         }
-        (active.commits_ended, active.committed_at) = (active.commits_ended.max(commit.numbers.1), now);
+        active.commits_ended = active.commits_ended.max(commit.numbers.1);
 
         let may_interrupt = |(execution, ..): &mut (Execution, _, _)| {
             let progress = execution.journal.progress.borrow();

@@ -205,14 +205,21 @@ impl Leader {
         Ok(changes)
     }
 
-    fn index_key(&self, kind: &Kind, address: &Address) -> Result<Changes, EntityError> {
+    pub(super) fn index_key(&mut self, kind: &Kind, address: &Address) -> Result<Changes, EntityError> {
         let with_key = |error| {
             EntityError::Failed(format!(
                 "key {:?}: {error}; repair that key, or correct the program",
                 address.key()
             ))
         };
-        let terms = self.run_now(address, kind.terms).map_err(with_key)?.terms;
+        let terms = match self.run_now(address, kind.terms) {
+            Ok(outcome) => outcome.terms,
+            // The queries of earlier releases would not say that a key is missing.
+            Err(error) if error.is_of_the_store() || self.local.caller.require_migrations().is_err() => {
+                return Err(with_key(error));
+            }
+            Err(error) => self.terms_of_unindexed(address, &error)?,
+        };
 
         // Entries that the key lists already may have been lost.
         let entries = terms.0.iter().map(|term| indexes::entry(address, term));
@@ -255,7 +262,7 @@ impl Leader {
 
     pub(super) fn end_scan(&self, shared: &SharedScan) {
         if self.may_serve(shared) {
-            shared.add(self.group, self.pending.stored.snapshot());
+            shared.add(self.group, self.pending.stored.snapshot(), self.unindexed.may_exist);
         }
     }
 }

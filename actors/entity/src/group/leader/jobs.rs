@@ -64,6 +64,8 @@ struct Running {
     accounts: Accounts,
     since: Moment,
     _task: Option<Background>,
+    /// Only an effect has it. Timers and messages take effect once, however often they are repeated.
+    underway: Option<super::handover::Underway>,
 }
 
 /// The rows of an index among which an account has jobs that have got no place.
@@ -205,6 +207,12 @@ impl Leader {
         self.pending.get(row)?.as_deref().map(StoredJob::parse).transpose()
     }
 
+    /// The same, as if `changes` were written.
+    pub(super) fn job_after(&self, changes: &Changes, row: &[u8]) -> Result<Option<StoredJob>, EntityError> {
+        let value = changes.get(row).cloned().map_or_else(|| self.pending.get(row), Ok)?;
+        value.as_deref().map(StoredJob::parse).transpose()
+    }
+
     /// Whether a job has neither ended nor been replaced.
     pub(super) fn has_job(&self, address: &Address, job: &Job) -> Result<bool, EntityError> {
         self.has_job_in(&address.job(job), job.id())
@@ -215,8 +223,7 @@ impl Leader {
     }
 
     pub(super) fn remove_job(&self, row: Bytes, changes: &mut Changes) -> Result<(), EntityError> {
-        let value = changes.get(&row).cloned().map_or_else(|| self.pending.get(&row), Ok)?;
-        if let Some(job) = job_in(value)? {
+        if let Some(StoredJob { job, .. }) = self.job_after(changes, &row)? {
             changes.extend(rows::indexes_of(&row, &job).chain([row]).map(|row| (row, None)));
         }
         Ok(())
@@ -444,8 +451,17 @@ impl Leader {
         let Some(delivery) = Delivery::of(&job).filter(|_| !self.jobs.running.contains_key(&id)) else {
             return Ok(());
         };
+
+        let draining = &self.local.node.modules.draining;
+        let underway = delivery.action.service.is_empty().then(|| self.handover.count(draining));
+        if underway.is_some() && !self.handover.allows_more(draining) {
+            // It is left to the next leader, or found again if there is no handover after all.
+            self.jobs.rescan_ms = self.jobs.rescan_ms.or(Some(self.now_ms() + RESCAN_AFTER_MS));
+            return Ok(());
+        }
+
         self.jobs.shares.take(&accounts)?;
-        let running = Running { accounts, since: self.now(), _task: None };
+        let running = Running { accounts, since: self.now(), _task: None, underway };
 
         if job.is_timer() {
             self.jobs.running.insert(id, running);
@@ -480,7 +496,8 @@ impl Leader {
         if !self.may(Work::JobResult) && !job.is_timer() {
             return self.jobs.held.push((address, job, attempted));
         }
-        if let Some(Running { accounts, since, .. }) = self.jobs.running.remove(&job.id()) {
+        let running = self.jobs.running.remove(&job.id());
+        if let Some(Running { accounts, since, .. }) = running {
             let took = self.now().saturating_sub(since);
             self.jobs.shares.give_back(&accounts, Some(took));
             self.jobs.may_resume = !self.jobs.skipped.is_empty();
@@ -503,6 +520,9 @@ impl Leader {
         };
         if let Err(error) = ended {
             self.rescan_later(&error);
+        }
+        if let Some(underway) = running.and_then(|running| running.underway) {
+            self.pending.end_when_stored(underway);
         }
     }
 }

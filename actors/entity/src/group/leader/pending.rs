@@ -48,6 +48,8 @@ pub(super) struct Batch {
     reply_bytes: usize,
     ticket: Option<Ticket>,
     is_committed: bool,
+    /// One stands for all steps and effects whose results it has.
+    underway: Option<super::handover::Underway>,
 }
 
 /// The [cuts](crate::store::archive) of a group that an archive follows.
@@ -165,6 +167,13 @@ impl Pending {
     /// Like [`Self::reply`], and waits until the rows are in the store.
     pub(super) fn defer(&mut self, deferred: Deferred) {
         self.open(usize::MAX).deferred.push(deferred);
+    }
+
+    /// Lets a step or an effect count as under way until the rows so far are stored.
+    pub(super) fn end_when_stored(&mut self, underway: super::handover::Underway) {
+        if let Some(batch) = self.batches.iter_mut().rev().find(|batch| !batch.changes.is_empty()) {
+            batch.underway = Some(underway);
+        }
     }
 
     /// Replies to what is committed, and proposes the next batch.

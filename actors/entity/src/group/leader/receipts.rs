@@ -10,6 +10,7 @@ use crate::store::rows::{self, Address, CALL_RECEIPT, EXPIRY, HORIZON, MESSAGE_R
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::internal::value::Note;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::store::{KeyRange, StoreError};
@@ -108,11 +109,16 @@ impl Leader {
                 return self.remove_job(address.job(job), changes);
             }
             Identity::Read | Identity::Timer(_) => return Ok(()),
+            // Nobody repeats a step of a migration under the same id.
+            Identity::Call(_) if call.method == crate::call::method::MIGRATE => return Ok(()),
             Identity::Call(id) => (rows::call_receipt(*id), reply.0.clone(), None),
             Identity::Awaited(id, _) => (address.message_receipt(*id), reply.0.clone(), None),
             Identity::Message(id) => (address.message_receipt(*id), Bytes::new(), None),
             Identity::Once(name, digest) => {
-                (address.once_receipt(name), join(&[digest, reply]), Some(ONCE_KEPT_MS))
+                // `entities check` needs the method to know the type of the reply.
+                let mut reply = reply.to_vec();
+                Note::Method.add(&mut reply, &call.method);
+                (address.once_receipt(name), join(&[digest, &reply]), Some(ONCE_KEPT_MS))
             }
             Identity::Foreign(id) => (address.foreign_receipt(*id), Bytes::new(), Some(MESSAGES_KEPT_MS)),
         };

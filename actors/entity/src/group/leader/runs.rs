@@ -3,9 +3,11 @@
 use super::Leader;
 use super::mode::Work;
 use crate::call::flow::Workflow;
+use crate::call::growth;
 use crate::call::method::{PUT, SET};
 use crate::call::protocol::{Call, Control, Identity};
 use crate::error::EntityError;
+use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::parse;
 use crate::store::jobs::StoredJob;
@@ -19,7 +21,6 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange};
 use ringwork_core::wire::stored;
 use std::rc::Rc;
 
-const RUNS_MAX: usize = 100;
 const WOKEN_KEYS_MAX: usize = 64;
 
 /// The job of a run that is due at once, and has no error.
@@ -71,7 +72,10 @@ impl Leader {
         let place =
             runs.iter().position(|run| run.id == id).map_or(runs.len()..runs.len(), |place| place..place + 1);
         runs.splice(place, run);
-        EntityError::limit("runs of one key", runs.len(), RUNS_MAX)?;
+        growth::RUNS.check(runs.len())?;
+        if let Some(near) = growth::RUNS.near(runs.len()) {
+            self.local.notice(Concern::NearLimit, address, near);
+        }
 
         if stuck(&runs) != stuck_before {
             changes.insert(address.stuck(), (stuck(&runs) > 0).then(|| vec![stuck(&runs)].into()));
@@ -123,9 +127,7 @@ impl Leader {
 
     /// Stores a changed run, and lets it go on.
     fn wake_run(&mut self, address: &Address, run: Run, changes: &mut Changes) -> Result<(), EntityError> {
-        let row = address.message(run.id);
-        let value = changes.get(&row).cloned().map_or_else(|| self.pending.get(&row), Ok)?;
-        if let Some(StoredJob { job, .. }) = value.as_deref().map(StoredJob::parse).transpose()? {
+        if let Some(StoredJob { job, .. }) = self.job_after(changes, &address.message(run.id))? {
             if planted(Mutant::WakeRunOnlyInMemory) {
                 let _ =
                     self.begin_run(address.clone(), job.clone(), super::flows::accounts_of(address, &job));
@@ -167,7 +169,9 @@ impl Leader {
             return Ok(());
         }
         for run in self.runs(address, changes)? {
-            match run.has_condition || run.is_stuck && [SET, PUT].contains(&&**method) {
+            match run.has_condition
+                || run.is_stuck && [SET, PUT, crate::call::method::REPAIR_ELEMENT].contains(&&**method)
+            {
                 _ if deletes => self.drop_run(address, &run, changes)?,
                 true => {
                     let changed_ms = if run.has_condition { self.now_ms() } else { 0 };

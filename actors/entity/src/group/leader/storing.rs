@@ -3,12 +3,16 @@
 use super::Leader;
 use super::mode::{Obstacle, Work};
 use crate::call::context::Schedule;
+use crate::call::method::is_repair;
 use crate::call::method::{Outcome, PUT};
 use crate::call::protocol::{Call, Identity};
 use crate::call::state::shown;
 use crate::error::EntityError;
+use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
+use crate::store::jobs::StoredJob;
 use crate::store::jobs::{Beat, Queued};
+use crate::store::rows::Address;
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::internal::shares::Accounts;
@@ -19,9 +23,29 @@ use std::time::Duration;
 impl Leader {
     /// Writes all that a call has done, or nothing.
     pub(super) fn store(&mut self, call: &Call, outcome: Outcome) -> Result<Blob, EntityError> {
-        let Outcome { reply, is_error, state, terms, collected, mut effects, next_beat } = outcome;
+        let Outcome {
+            reply,
+            is_error,
+            state,
+            terms,
+            collected,
+            mut effects,
+            next_beat,
+            near_limit,
+            needs_migration,
+        } = outcome;
         let address = &call.address;
+        if let Some(near) = near_limit {
+            self.local.notice(Concern::NearLimit, address, near);
+        }
+
         match call.identity {
+            Identity::Read if needs_migration && self.may(Work::Write) => {
+                let mut changes = Changes::new();
+                self.want_migration(address, false, &mut changes)?;
+                self.pending.write(changes);
+                return Ok(reply);
+            }
             Identity::Read => return Ok(reply),
             // Nobody would see the error, so the job stays in its outbox.
             Identity::Message(_) | Identity::Foreign(_) | Identity::Timer(_) if is_error => {
@@ -44,6 +68,15 @@ impl Leader {
             self.skip_event(address, &mut changes)?;
         }
         self.keep_presence(call, effects.deletes, &mut changes)?;
+
+        if needs_migration {
+            self.want_migration(address, is_repair(&call.method), &mut changes)?;
+        } else if (effects.deletes || state.is_some() && is_repair(&call.method))
+            && let row = crate::store::migrations::key_row(address.parts())
+            && self.pending.get(&row)?.is_some()
+        {
+            changes.insert(row, None);
+        }
 
         debug_assert!(!effects.deletes || state.is_none() && terms.0.is_empty(), "a deleted key has nothing");
         if effects.deletes || state.is_some() {
@@ -94,6 +127,42 @@ impl Leader {
         Ok(next.map_err(EntityError::Failed)?.answered(beat.due_ms, action))
     }
 
+    /// A timer that has this schedule already keeps its next beat, which may be overdue.
+    fn set_interval(
+        &self,
+        address: &Address,
+        job: &Job,
+        beat: Beat,
+        first_ms: u64,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        match self.job_after(changes, &address.job(job))? {
+            Some(StoredJob { job: earlier, beat: Some(next) })
+                if next.continues(beat, first_ms, self.now_ms()) =>
+            {
+                if earlier.action() == job.action() {
+                    return Ok(());
+                }
+                self.put_job(address, &self.repeated(job, next)?, Some(next), changes)
+            }
+            _ => self.put_job(address, job, Some(beat), changes),
+        }
+    }
+
+    /// Whether a timer is due, and so is an equal one of its name. A timer starts only once it is stored, so one that
+    /// each call of a busy key replaced would never fire.
+    fn is_due_already(&self, address: &Address, timer: &Job, changes: &Changes) -> Result<bool, EntityError> {
+        let is_due = |job: &Job| job.due_ms().is_some_and(|due_ms| due_ms <= self.now_ms());
+        if !is_due(timer) {
+            return Ok(false);
+        }
+
+        let earlier = self.job_after(changes, &address.job(timer))?.filter(|earlier| earlier.beat.is_none());
+        Ok(earlier.is_some_and(|StoredJob { job, .. }| {
+            is_due(&job) && job.error().is_none() && job.action() == timer.action()
+        }))
+    }
+
     fn schedule(
         &mut self,
         call: &Call,
@@ -126,10 +195,11 @@ impl Leader {
             Schedule::Ordered if is_for_entity && self.upgrade.is_ok() => {
                 self.enqueue(address, Queued { job, is_strict: false }, changes)
             }
-            Schedule::Repeating(beat) => {
+            Schedule::Repeating(beat, first_ms) => {
                 self.require_upgrade("repeating timers")?;
-                self.put_job(address, &job, Some(beat), changes)
+                self.set_interval(address, &job, beat, first_ms, changes)
             }
+            Schedule::Independent if job.is_timer() && self.is_due_already(address, &job, changes)? => Ok(()),
             Schedule::Ordered | Schedule::Independent => self.put_job(address, &job, None, changes),
         }
     }

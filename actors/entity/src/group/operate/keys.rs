@@ -180,8 +180,8 @@ pub(crate) async fn repair(
     address: Address,
     method: &str,
     arguments: Blob,
-) -> Result<(), EntityError> {
+) -> Result<Blob, EntityError> {
     let (group, identity) = (caller.layout().await?.group_of(&address), Identity::Call(caller.new_id()));
     let call = Call::new(address, method.to_owned(), arguments, identity);
-    caller.run(group, Task::Call(call), WITHIN).await.map(drop)
+    caller.run(group, Task::Call(call), WITHIN).await
 }

@@ -187,11 +187,17 @@ impl GroupWorker {
             replica.doubt(input.now);
         }
         if self.round_input.may_vote {
-            // A leader of an earlier version makes way even if that interrupts something.
+            // A leader of an earlier version makes way even while it is busy.
             let version = |node| self.preferences.versions.get(node);
             let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version)
                 && !self.local.node.record().lacks_entities();
+            replica.delays_handover = group.leader.as_ref().is_some_and(Leader::delays_handover);
             replica.tick(input, is_current && group.leader.as_ref().is_some_and(Leader::is_busy));
+
+            let is_needed = replica.delayed_handover.take().map(|is_urgent| is_urgent || !is_current);
+            if let Some(leader) = &mut group.leader {
+                leader.prepare_handover(is_needed, input.now);
+            }
         }
 
         let mut next_tick = if replica.is_active() { ACTIVE_TICK } else { IDLE_TICK };

@@ -135,7 +135,9 @@ impl IndexRoute {
                     json!({ "type": "object", "properties": properties, "required": ["key", "term"] });
                 let (entries, next) =
                     (json!({ "type": "array", "items": entry }), json!({ "type": ["string", "null"] }));
-                let properties = json!({ "entries": entries, "next": next });
+                let unindexed =
+                    json!({ "type": "array", "items": text(), "description": "Keys that may be missing" });
+                let properties = json!({ "entries": entries, "next": next, "unindexed": unindexed });
                 let page =
                     json!({ "type": "object", "properties": properties, "required": ["entries", "next"] });
                 operation["responses"]["200"]["content"] = json!({ "application/json": { "schema": page } });

@@ -4,7 +4,7 @@
 use super::{MethodRoute, Registered, Routed, carry_out};
 use crate::call::caller::Caller;
 use crate::call::client::{Entities, Key, WITHIN_MAX};
-use crate::call::entity::Target;
+use crate::call::encoding::arguments_as_written;
 use crate::store::rows::Address;
 use actix_web::http::{Method, StatusCode};
 use futures_util::future::LocalBoxFuture;
@@ -95,7 +95,8 @@ impl PlainRoutes for Methods {
 
 pub(super) fn begin<M: Routed>(plain: PlainCall<'_>) -> Option<LocalBoxFuture<'_, Answer>> {
     let PlainCall { key, arguments, idempotency_key, within } = plain;
-    let call = key.take(serde_json::from_slice::<M>(arguments).ok()?).within(within);
+    let message = serde_json::from_slice::<M>(arguments).ok()?;
+    let call = key.with_arguments::<M>(arguments_as_written(&message, arguments)).within(within);
     Some(Box::pin(async move { answer_with(carry_out::<M>(call, idempotency_key, arguments).await) }))
 }
 

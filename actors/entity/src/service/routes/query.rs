@@ -63,7 +63,9 @@ impl Form {
 
     /// What the texts of a parameter can mean, the most likely first.
     fn meanings(self, texts: &[&str]) -> VecDeque<Value> {
-        let parsed = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+        let parsed = |text: &str| {
+            serde_json::from_str(text).ok().or_else(|| number_in(text)).unwrap_or_else(|| json!(text))
+        };
         let as_lists = [json!(texts), texts.iter().copied().map(parsed).collect()];
         match (texts, self) {
             // Earlier releases took a list only as JSON.
@@ -80,6 +82,12 @@ impl Form {
     }
 }
 
+/// A number that JSON would write in another way, such as `007` or `.5`.
+fn number_in(text: &str) -> Option<Value> {
+    let integer = text.parse().ok().and_then(serde_json::Number::from_i128);
+    integer.or_else(|| serde_json::Number::from_f64(text.parse().ok()?)).map(Value::Number)
+}
+
 type ArgumentError = serde_path_to_error::Error<serde_json::Error>;
 
 fn argument_of(error: &ArgumentError) -> Option<&str> {
@@ -90,11 +98,11 @@ fn argument_of(error: &ArgumentError) -> Option<&str> {
 }
 
 /// Reads the arguments, each with its form and whether it is required. Only their types tell a text from a number, so
-/// the next meaning of a parameter is tried when one does not fit.
+/// the next meaning of a parameter is tried when one does not fit. It also returns the JSON that was read.
 pub(super) fn arguments<M: DeserializeOwned>(
     query: &Query,
     described: &[(&str, Form, bool)],
-) -> Result<M, Problem> {
+) -> Result<(M, Value), Problem> {
     let mut meanings = BTreeMap::new();
     for &(name, form, is_required) in described {
         let texts = query.all(name);
@@ -111,8 +119,8 @@ pub(super) fn arguments<M: DeserializeOwned>(
     let mut earlier: Option<ArgumentError> = None;
     loop {
         let given = Value::from_iter(meanings.iter().map(|(name, meanings)| (*name, meanings[0].clone())));
-        let error = match serde_path_to_error::deserialize(given) {
-            Ok(arguments) => return Ok(arguments),
+        let error = match serde_path_to_error::deserialize(&given) {
+            Ok(arguments) => return Ok((arguments, given)),
             Err(error) => error,
         };
 

@@ -43,6 +43,25 @@ fn admit(allow: Option<&Allow>, guest: &Guest) -> Result<(), Problem> {
     }
 }
 
+/// The text of one field in a valid JSON object. serde_json's feature for this would change how all JSON is parsed.
+fn field_of<'a>(mut object: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
+    // Each name and each value follows one brace, comma or colon.
+    let mut next_part = || {
+        object = object.trim_ascii_start().get(1..)?;
+        let mut parts = serde_json::Deserializer::from_slice(object).into_iter::<serde::de::IgnoredAny>();
+        parts.next()?.ok()?;
+        object.split_off(..parts.byte_offset())
+    };
+
+    loop {
+        let name: String = serde_json::from_slice(next_part()?).ok()?;
+        let value = next_part()?;
+        if name == wanted {
+            return Some(value);
+        }
+    }
+}
+
 impl Targets {
     fn entity(&self, name: &str) -> Option<&'static OpenEntity> {
         self.entities.iter().copied().find(|entity| [entity.present_name, entity.name].contains(&name))
@@ -72,7 +91,10 @@ impl Targets {
         admit(found.map(|(_, (_, open))| open.method.allow), guest)?;
         let (entity, (route, open)) = found.ok_or_else(Problem::closed_to_visitors)?;
 
-        let text = if asked.arguments.is_some() { input::without_bom(text) } else { br#"{"arguments":{}}"# };
+        let text = match asked.arguments {
+            Some(_) => field_of(input::without_bom(text), "arguments").unwrap_or_default(),
+            None => b"{}",
+        };
         let written = asked.arguments.unwrap_or_default();
         refuse_unknown_arguments(written.keys(), route.arguments)?;
 
@@ -159,5 +181,16 @@ pub(super) async fn forward(
             subscription.go_back(subscription.progress);
             output.until_drained().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_field_keeps_its_text() {
+        let message =
+            br#" { "id" : 7,"key": "arguments", "argument\u0073":{"a": [1e999, "}"]} , "last": true}"#;
+        assert_eq!(super::field_of(message, "arguments").unwrap(), br#"{"a": [1e999, "}"]}"#);
+        assert_eq!(super::field_of(message, "other"), None);
     }
 }

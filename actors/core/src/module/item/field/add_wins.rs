@@ -2,6 +2,7 @@
 
 use super::{Field, Max, Rule};
 use crate::ids::{Dot, ReplicaId};
+use crate::module::item::layout::Layout;
 use crate::module::item::order::Ordered;
 use crate::wire::WireError;
 use std::collections::BTreeMap;
@@ -110,6 +111,10 @@ impl<K: Ord, F: Field> AddWinsMap<K, F> {
 impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field for AddWinsMap<K, F> {
     const RULE: Rule = Rule::LARGEST.for_each().for_each();
 
+    fn layout() -> Layout {
+        Layout::named("AddWinsMap").with('k', Layout::ordered::<K>()).with('v', F::layout())
+    }
+
     fn join(&mut self, other: Self) {
         Field::join(&mut self.0, other.0);
     }
@@ -172,6 +177,10 @@ impl<T: Ord> AddWinsSet<T> {
 
 impl<T: Ordered + Ord + Clone + Debug + Send + Sync + 'static> Field for AddWinsSet<T> {
     const RULE: Rule = <AddWinsMap<T, Max<bool>> as Field>::RULE;
+
+    fn layout() -> Layout {
+        Layout::named("AddWinsSet").with('k', Layout::ordered::<T>())
+    }
 
     fn join(&mut self, other: Self) {
         self.0.join(other.0);

@@ -2,6 +2,7 @@
 
 use super::{Field, Rule, decode_ordered};
 use crate::clock::hybrid::HybridTime;
+use crate::module::item::layout::Layout;
 use crate::module::item::order::Ordered;
 use crate::wire::WireError;
 use std::fmt::Debug;
@@ -100,6 +101,10 @@ impl<T: Least> Max<T> {
 impl<T: Least> Field for Max<T> {
     const RULE: Rule = Rule::LARGEST;
 
+    fn layout() -> Layout {
+        Layout::ordered::<T>()
+    }
+
     fn join(&mut self, other: Self) {
         self.raise(other.0);
     }
@@ -146,6 +151,10 @@ impl<T: PartialOrd> Min<T> {
 
 impl<T: Ordered + PartialOrd + Clone + Debug + Send + Sync + 'static> Field for Min<T> {
     const RULE: Rule = Rule::SMALLEST;
+
+    fn layout() -> Layout {
+        Layout::ordered::<T>()
+    }
 
     fn join(&mut self, other: Self) {
         if let Some(value) = other.0 {

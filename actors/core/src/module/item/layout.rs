@@ -1,0 +1,161 @@
+//! Describes types whose encodings do not describe themselves, so that a changed type is noticed.
+//!
+//! The fields of items must keep their bytes, because replicas join and compare them. So each record has the layouts
+//! of its fields beside them, and a program whose types would read those bytes differently refuses the record.
+
+mod tracing;
+
+use super::order::Ordered;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+
+/// What a type has at each place within it. For `Latest<(u64, String)>` the text is
+/// `=Latest;v=struct;v0.=unsigned;v1.=String`.
+///
+/// Two layouts conflict only at a place that both know. So an enum can gain variants at its end.
+#[derive(Default)]
+pub struct Layout {
+    /// A kind, which the names of fields or variants may follow after spaces.
+    places: BTreeMap<String, String>,
+}
+
+impl Layout {
+    /// The layout of a type that is only known by this word.
+    pub(crate) fn named(kind: &str) -> Self {
+        Self { places: BTreeMap::from([(String::new(), kind.to_owned())]) }
+    }
+
+    /// The layout of a type in its [`Ordered`] encoding.
+    pub fn ordered<T: Ordered>() -> Self {
+        Self::named(&ordered_type::<T>())
+    }
+
+    /// The layout of a type in the compact encoding.
+    pub(crate) fn compact<T: DeserializeOwned>() -> Self {
+        Self { places: tracing::places_of(|tracer| drop(T::deserialize(tracer))) }
+    }
+
+    /// Adds the layout of a part, under a letter.
+    pub(crate) fn with(mut self, letter: char, part: Self) -> Self {
+        self.places.extend(part.places.into_iter().map(|(place, kind)| (format!("{letter}{place}"), kind)));
+        self
+    }
+
+    pub(crate) fn text(&self) -> String {
+        Vec::from_iter(self.places.iter().map(|(place, kind)| format!("{place}={kind}"))).join(";")
+    }
+}
+
+/// Says how the texts of two layouts conflict, if they do.
+pub(crate) fn conflict(stored: &str, present: &str) -> Option<String> {
+    fn places(text: &str) -> impl Iterator<Item = (&str, &str)> {
+        text.split(';').filter_map(|entry| entry.split_once('='))
+    }
+
+    let present = BTreeMap::from_iter(places(present));
+    places(stored).find_map(|(place, before)| {
+        let now = *present.get(place)?;
+        (!is_compatible(before, now)).then(|| format!("was stored with `{before}`, and has `{now}` now"))
+    })
+}
+
+/// Names are not encoded. So a field or a variant can be renamed, but it cannot move.
+fn is_compatible(before: &str, now: &str) -> bool {
+    let before = Vec::from_iter(before.split(' '));
+    let now = Vec::from_iter(now.split(' '));
+    let has_moved = |(at, name): (usize, &&str)| now.get(at) != Some(name) && now.contains(name);
+
+    before.first() == now.first() && !before.iter().enumerate().any(has_moved)
+}
+
+const UNSIGNED: [&str; 6] = ["u8", "u16", "u32", "u64", "u128", "usize"];
+/// The other types for which this crate implements [`Ordered`].
+const BUILT_IN: &str = "i8 i16 i32 i64 i128 isize f32 f64 bool String Vec Option Duration SystemTime \
+                        HybridTime ReplicaId NodeId Stamp Dot CallId";
+
+/// The names in the text of a type, without their modules.
+pub fn words_of(type_text: &str) -> impl Iterator<Item = &str> {
+    let paths = type_text.split(|letter: char| !(letter.is_alphanumeric() || "_:".contains(letter)));
+    paths.filter_map(|path| path.rsplit(':').next()).filter(|word| !word.is_empty())
+}
+
+/// Whether an author has implemented [`Ordered`] for this type or for a part of it.
+pub fn has_own_order(type_text: &str) -> bool {
+    words_of(type_text)
+        .any(|word| !UNSIGNED.contains(&word) && !BUILT_IN.split(' ').any(|known| known == word))
+}
+
+/// A word that tells [`Ordered`] encodings apart, such as `String,i64`. It does not depend on aliases or names.
+pub fn ordered_type<T: Ordered>() -> String {
+    fn describe(type_text: &str, take: fn(&mut &[u8]) -> bool) -> String {
+        if !has_own_order(type_text) {
+            let words =
+                words_of(type_text).map(|word| if UNSIGNED.contains(&word) { "unsigned" } else { word });
+            return Vec::from_iter(words).join(",");
+        }
+
+        // The name of an author's type says nothing about its bytes, but how many of them it takes does.
+        let mut zeros = &[0; 256][..];
+        let is_taken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| take(&mut zeros)));
+        if is_taken.is_ok() {
+            format!("own-order-of-{}-bytes", 256 - zeros.len())
+        } else {
+            "own-order".to_owned()
+        }
+    }
+
+    describe(std::any::type_name::<T>(), |bytes| T::take(bytes).is_some())
+}
+
+#[cfg(test)]
+#[allow(dead_code)] // the types are only described
+mod tests {
+    use super::*;
+    use serde::Deserialize;
+
+    fn conflicts<Old: DeserializeOwned, New: DeserializeOwned>() -> bool {
+        conflict(&Layout::compact::<Old>().text(), &Layout::compact::<New>().text()).is_some()
+    }
+
+    #[derive(Deserialize)]
+    enum Tree<T> {
+        Branch(Box<Self>, Vec<Self>),
+        Leaf { weight: T },
+    }
+
+    #[derive(Deserialize)]
+    enum Grown {
+        Twig(Box<Self>, Vec<Self>),
+        Leaf { mass: u64 },
+        Fruit,
+    }
+
+    #[derive(Deserialize)]
+    struct Chain<T> {
+        next: Option<Box<Self>>,
+        others: Vec<Self>,
+        number: T,
+    }
+
+    #[test]
+    fn changes_that_keep_the_bytes_do_not_conflict() {
+        assert!(!conflicts::<Tree<u32>, Grown>());
+        assert!(!conflicts::<Grown, Tree<u32>>());
+    }
+
+    #[test]
+    fn a_change_is_found_behind_recursion_and_in_later_variants() {
+        assert!(conflicts::<Tree<u64>, Tree<i64>>());
+        assert!(conflicts::<(Tree<u8>, u64), (Tree<u8>, i64)>());
+        assert!(conflicts::<Chain<u64>, Chain<i64>>());
+        assert!(conflicts::<Result<(), Result<(), u64>>, Result<(), Result<(), i64>>>());
+        assert!(conflicts::<(std::num::NonZeroU8, u8), (std::num::NonZeroU8, u16)>());
+    }
+
+    #[test]
+    fn the_stored_texts_stay() {
+        let layout = Layout::named("Latest").with('v', Layout::compact::<(u64, String)>());
+        assert_eq!(layout.text(), "=Latest;v=struct;v0.=unsigned;v1.=String");
+        assert_eq!(ordered_type::<(u32, Option<String>)>(), "unsigned,Option,String");
+    }
+}

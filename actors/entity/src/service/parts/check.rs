@@ -1,0 +1,110 @@
+//! `entities check`: whether this program can work with what a cluster or a backup has stored.
+//!
+//! It reads a copy of the rows, one key at a time, with the code that a node would use. It runs no method, step or
+//! effect. Reading order: `report`, `jobs`, `replay`, `states`.
+
+mod jobs;
+mod replay;
+mod report;
+mod states;
+
+pub(crate) use replay::share;
+
+use super::{KINDS, Keys, failed};
+use crate::call::method::Kind;
+use crate::store::rows::{COLLECTIONS, ELEMENT, JOB, NAMED_RECEIPT, QUEUED, RUNS, STATE, join};
+use report::Report;
+use ringwork_cli::operate::backup::extract::{Extract, Selection};
+use ringwork_platform::locks::locked;
+use ringwork_server::command::client::{CliError, NodeArguments};
+use ringwork_server::command::progress::Progress;
+use ringwork_server::settings::{Override, Settings, Sources, environment};
+use ringwork_store::groups::SERVICE;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::PathBuf;
+
+pub(crate) const HELP: &str = "\
+Run it with the new program, before you deploy that. It decodes and converts all states and
+elements, computes their index terms, decodes waiting timers, messages, effects and kept
+replies, and replays each open run of a workflow. It runs no method, step or effect.
+
+The exit code is 0 if the deploy is safe, and 1 if it is not, or if the data cannot be fetched.";
+
+/// The entities of this program, by their stored names.
+type Kinds = BTreeMap<&'static str, Kind>;
+
+#[derive(clap::Args)]
+#[group(skip)]
+pub(crate) struct Arguments {
+    /// Read a directory of backups or an archive, not the cluster.
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// The backup to read; by default the latest data.
+    #[arg(long, requires = "from")]
+    number: Option<u32>,
+    /// Fail for warnings, too.
+    #[arg(long)]
+    strict: bool,
+    /// The maximum number of errors that are listed. All are counted.
+    #[arg(long, default_value_t = 1000)]
+    limit: usize,
+    /// The nodes' settings file, for workflows that read their settings outside a step.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// One such setting, as in module.orders.days=3. May be given more than once.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Override::from_assignment)]
+    set: Vec<Override>,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// The rows that have authors' types, also those of entities that this program lacks.
+fn selection() -> Selection {
+    let kinds = [JOB..=COLLECTIONS, NAMED_RECEIPT..=STATE, RUNS..=RUNS];
+    let ranges = kinds.map(|kinds| join(&[&[*kinds.start()]])..join(&[&[kinds.end() + 1]]));
+    let has =
+        |row: &[u8]| matches!(row, [JOB | COLLECTIONS | NAMED_RECEIPT | QUEUED | ELEMENT | STATE | RUNS, ..]);
+    Selection { ranges: ranges.into(), has: Box::new(has) }
+}
+
+pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let Arguments { from, number, strict, limit, config, set, node } = arguments;
+    let sources = Sources { file: config, environment: environment(std::env::vars_os()), overrides: set };
+    let settings = Settings::load(&sources).map_err(failed)?.settings;
+    let extract = match &from {
+        Some(path) => Extract::of_backup(path, number, SERVICE, selection())?.0,
+        None => Extract::of_cluster(node.client()?, SERVICE, selection()).await?,
+    };
+
+    // The report has each panic of the author's code, with its key.
+    let kinds = locked(&KINDS).clone();
+    let mut report = Report::new(&kinds, limit);
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| {}));
+    let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        check_all(&extract, &kinds, settings, &mut report)
+    }));
+    std::panic::set_hook(hook);
+    checked.map_err(|panic| {
+        failed(format!("the check has panicked: {}", crate::error::panic_text(&*panic)))
+    })??;
+
+    report.conclude(strict, node.json, output)
+}
+
+fn check_all(
+    extract: &Extract,
+    kinds: &Kinds,
+    settings: Settings,
+    report: &mut Report,
+) -> Result<(), CliError> {
+    let mut progress = Progress::new();
+    let mut states = states::States::new(Keys::of(extract), kinds, replay::Replayer::new(kinds, settings))?;
+    while states.check_next(report)? {
+        progress.show(|| format!("{} keys checked so far", report.checked.keys));
+    }
+
+    jobs::check_waiting(Keys::of(extract), kinds, report)?;
+    jobs::check_kept_replies(Keys::of(extract), kinds, report)
+}

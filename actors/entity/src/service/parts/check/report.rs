@@ -1,0 +1,184 @@
+//! What a check has found. Its size does not depend on the number of keys.
+
+use super::Kinds;
+use crate::store::rows::Address;
+use ringwork_server::command::client::{CliError, json_line, printable, write_line};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::io::Write;
+
+/// Equal warnings are listed once. Names in them can come from data, so there is still a bound.
+const WARNINGS_MAX: usize = 1000;
+
+#[derive(Default, Serialize)]
+pub(super) struct Checked {
+    pub(super) keys: u64,
+    pub(super) elements: u64,
+    pub(super) jobs: u64,
+    pub(super) runs: u64,
+    pub(super) replies: u64,
+}
+
+#[derive(Serialize)]
+struct Finding {
+    entity: String,
+    /// For a warning, the first key that has it.
+    key: String,
+    /// Such as `state`, or `timer "expiry"`.
+    place: String,
+    detail: String,
+    /// How often it was found.
+    count: u64,
+}
+
+#[derive(Serialize)]
+struct Versions {
+    entity: &'static str,
+    version: u32,
+    /// The keys whose state, or some of whose elements, may have an earlier version.
+    outdated_keys: u64,
+}
+
+pub(super) struct Report {
+    pub(super) checked: Checked,
+    /// By the stored names of the entities.
+    versions: BTreeMap<&'static str, Versions>,
+    errors: Vec<Finding>,
+    error_count: u64,
+    errors_max: usize,
+    /// By the entity and the detail.
+    warnings: BTreeMap<(String, String), Finding>,
+    warning_count: u64,
+}
+
+impl Report {
+    pub(super) fn new(kinds: &Kinds, errors_max: usize) -> Self {
+        let versions = kinds.values().map(|kind| {
+            (kind.name, Versions { entity: kind.present_name, version: kind.version, outdated_keys: 0 })
+        });
+        Self {
+            checked: Checked::default(),
+            versions: versions.collect(),
+            errors: Vec::new(),
+            error_count: 0,
+            errors_max,
+            warnings: BTreeMap::new(),
+            warning_count: 0,
+        }
+    }
+
+    fn finding(&self, address: &Address, place: &str, detail: String) -> Finding {
+        let entity = self.versions.get(address.entity()).map_or(address.entity(), |known| known.entity);
+        Finding {
+            entity: entity.to_owned(),
+            key: address.key().to_owned(),
+            place: place.to_owned(),
+            detail,
+            count: 1,
+        }
+    }
+
+    /// Something would fail after the deploy.
+    pub(super) fn error(&mut self, address: &Address, place: &str, detail: String) {
+        self.error_count += 1;
+        if self.errors.len() < self.errors_max {
+            self.errors.push(self.finding(address, place, detail));
+        }
+    }
+
+    /// Something would happen that the author may not have meant, or could not be checked.
+    pub(super) fn warn(&mut self, address: &Address, place: &str, detail: String) {
+        self.warning_count += 1;
+        let name = (address.entity().to_owned(), detail);
+        if let Some(known) = self.warnings.get_mut(&name) {
+            known.count += 1;
+        } else if self.warnings.len() < WARNINGS_MAX {
+            let finding = self.finding(address, place, name.1.clone());
+            self.warnings.insert(name, finding);
+        }
+    }
+
+    pub(super) fn warn_of_ignored(&mut self, address: &Address, place: &str, fields: Vec<String>) {
+        for field in fields {
+            let advice = "if it was renamed, its value is lost without an alias or a conversion";
+            self.warn(address, place, format!("this program ignores the stored field {field:?}; {advice}"));
+        }
+    }
+
+    pub(super) fn count_outdated(&mut self, address: &Address) {
+        if let Some(versions) = self.versions.get_mut(address.entity()) {
+            versions.outdated_keys += 1;
+        }
+    }
+
+    /// Prints the report, and fails unless the deploy is safe.
+    pub(super) fn conclude(
+        &self,
+        is_strict: bool,
+        is_json: bool,
+        output: &mut dyn Write,
+    ) -> Result<(), CliError> {
+        let is_safe = self.error_count == 0 && !(is_strict && self.warning_count > 0);
+        let written =
+            if is_json { self.write_json(is_safe, output) } else { self.write_lines(is_safe, output) };
+
+        // A closed output must not turn a failure into a success.
+        if is_safe {
+            return written;
+        }
+        Err(CliError::Failed(format!(
+            "not safe to deploy (errors: {}, warnings: {})",
+            self.error_count, self.warning_count
+        )))
+    }
+
+    fn write_json(&self, is_safe: bool, output: &mut dyn Write) -> Result<(), CliError> {
+        let report = serde_json::json!({
+            "safe": is_safe,
+            "checked": self.checked,
+            "entities": Vec::from_iter(self.versions.values()),
+            "error_count": self.error_count,
+            "errors": self.errors,
+            "warning_count": self.warning_count,
+            "warnings": Vec::from_iter(self.warnings.values()),
+        });
+        write_line(output, &json_line(&report))
+    }
+
+    fn write_lines(&self, is_safe: bool, output: &mut dyn Write) -> Result<(), CliError> {
+        let errors = self.errors.iter().map(|finding| ("error", finding));
+        let warnings = self.warnings.values().map(|finding| ("warning", finding));
+        for (severity, Finding { entity, key, place, detail, count }) in errors.chain(warnings) {
+            let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+            write_line(
+                output,
+                &printable(&format!("{severity:<8} {entity} {key:?}, {place}{others}: {detail}")),
+            )?;
+        }
+
+        let unlisted = self.error_count - self.errors.len() as u64;
+        if unlisted > 0 {
+            write_line(output, &format!("{unlisted} more errors are not listed; see --limit"))?;
+        }
+        for Versions { entity, version, outdated_keys } in self.versions.values().filter(|it| it.version > 1)
+        {
+            write_line(
+                output,
+                &format!("{entity}, version {version}: keys that are not converted yet: {outdated_keys}"),
+            )?;
+        }
+
+        let Checked { keys, elements, jobs, runs, replies } = self.checked;
+        write_line(
+            output,
+            &format!(
+                "checked: keys {keys}, elements {elements}, jobs {jobs}, runs {runs}, kept replies {replies}"
+            ),
+        )?;
+        match self.warning_count {
+            _ if !is_safe => Ok(()),
+            0 => write_line(output, "safe to deploy"),
+            _ => write_line(output, "safe to deploy, if what the warnings say is intended"),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Checks each key: its state, its elements, its index terms and its runs.
+
+use super::jobs::guarded;
+use super::replay::{Replayer, StoredKey};
+use super::report::Report;
+use super::{Keys, Kinds, failed};
+use crate::call::collection::{Handle, Untyped};
+use crate::call::method::Kind;
+use crate::call::{inspect, migration, state};
+use crate::store::disk::parse;
+use crate::store::jobs::StoredJob;
+use crate::store::rows::ELEMENT;
+use crate::store::runs::{Record, Run, Runs};
+use crate::store::view::View;
+use bytes::Bytes;
+use ringwork_core::internal::value::with_ignored_fields;
+use ringwork_server::command::client::CliError;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// So much of one key is in memory, for the conversions, indexes and conditions that read its elements.
+const LOADED_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// The records of a key's runs, by the ids of their collections.
+type Records = BTreeMap<u64, Vec<(Rc<str>, Record)>>;
+
+pub(super) struct States<'a> {
+    rows: Keys<'a>,
+    kinds: &'a Kinds,
+    replayer: Replayer<'a>,
+    elements: Rc<View>,
+}
+
+/// The id of the collection in the row of an element, and the key within that.
+fn split_element<'a>(row: &'a [u8], prefix: &[u8]) -> (u64, &'a [u8]) {
+    row[prefix.len()..].split_first_chunk().map_or((0, &[]), |(id, key)| (u64::from_be_bytes(*id), key))
+}
+
+impl<'a> States<'a> {
+    pub(super) fn new(rows: Keys<'a>, kinds: &'a Kinds, replayer: Replayer<'a>) -> Result<Self, CliError> {
+        Ok(Self { rows, kinds, replayer, elements: Rc::new(View::in_memory().map_err(failed)?) })
+    }
+
+    /// Returns false after the last key.
+    pub(super) fn check_next(&mut self, report: &mut Report) -> Result<bool, CliError> {
+        let Some((address, state)) = self.rows.next_state()? else { return Ok(false) };
+        report.checked.keys += 1;
+
+        let Some(kind) = self.kinds.get(address.entity()) else {
+            let why = format!(
+                "this program lacks the entity; after a rename, add `formerly = {:?}`",
+                address.entity()
+            );
+            report.error(&address, "state", why);
+            return Ok(true);
+        };
+        if kind.version > 1 && migration::is_outdated(&state, kind.version) {
+            report.count_outdated(&address);
+        }
+
+        let key = StoredKey { address, state, elements: self.elements.clone() };
+        let runs = self.rows.take(&key.address.runs(), true)?.map(|(_, value)| parse::<Runs>(&value));
+        let runs = runs.transpose().map_err(failed)?.unwrap_or_default().0;
+        let (records, unloaded) = self.load(&key, &runs)?;
+
+        self.check_state(kind, &key, unloaded, report)?;
+        self.check_runs(&key, runs, records, report)?;
+        Ok(true)
+    }
+
+    /// Loads the elements of a key, and returns the records of its runs, and the first row that did not fit.
+    fn load(&mut self, key: &StoredKey, runs: &[Run]) -> Result<(Records, Option<Bytes>), CliError> {
+        let mut loaded = self.elements.waiting.borrow_mut();
+        loaded.clear();
+
+        let mut records = Records::from_iter(runs.iter().map(|run| (run.collection(), Vec::new())));
+        if runs.is_empty() && Handle::find_in(&key.state).next().is_none() {
+            return Ok((records, None));
+        }
+
+        let collections = self.rows.collections(&key.address)?;
+        let prefix = key.address.rows_of(ELEMENT);
+        let mut unloaded = None;
+        let mut bytes = 0;
+        while let Some((row, value)) = self.rows.take(&prefix, false)? {
+            let (id, name) = split_element(&row, &prefix);
+            if let Some(of_run) = records.get_mut(&id) {
+                of_run.push((String::from_utf8_lossy(name).into(), parse(&value).map_err(failed)?));
+            } else if bytes > LOADED_BYTES_MAX {
+                unloaded.get_or_insert(row);
+            } else if collections.binary_search(&id).is_ok() {
+                bytes += row.len() + value.len();
+                loaded.insert(row, Some(value));
+            }
+        }
+        Ok((records, unloaded))
+    }
+
+    fn check_state(
+        &self,
+        kind: &Kind,
+        key: &StoredKey,
+        unloaded: Option<Bytes>,
+        report: &mut Report,
+    ) -> Result<(), CliError> {
+        let address = &key.address;
+        let access = key.access();
+        let mut read_elements = Ok(());
+        let mut show = |collections: &[Untyped]| {
+            read_elements = self.check_elements(key, collections, unloaded.as_ref(), report)
+        };
+        let examine = || (kind.examine)(&key.state, &access, &mut show).map_err(|error| error.to_string());
+
+        let (examined, ignored) = with_ignored_fields(|| guarded(examine));
+        match access.take_failure().map_or(examined, |failure| Err(failure.to_string())) {
+            Ok(()) => report.warn_of_ignored(address, "state or element", ignored),
+            Err(why) => report.error(address, "state", why),
+        }
+
+        if let Some(near) = access.near_limit.get() {
+            report.warn(address, "state", format!("it is near a limit: {near}"));
+        }
+        if unloaded.is_some() {
+            let why = "its index terms, conversion and runs were checked with only the first 256 MiB of its elements";
+            report.warn(address, "state", why.to_owned());
+        }
+        read_elements
+    }
+
+    fn check_elements(
+        &self,
+        key: &StoredKey,
+        collections: &[Untyped],
+        unloaded: Option<&Bytes>,
+        report: &mut Report,
+    ) -> Result<(), CliError> {
+        let fields = OnceCell::new();
+        let mut check = |collection: &Untyped, name: &[u8], stored: &[u8]| {
+            report.checked.elements += 1;
+            if let Err(why) = collection.check(name, stored) {
+                let fields = fields.get_or_init(|| inspect::collections(&state::shown(&key.state), ""));
+                let field = fields.iter().find(|(_, handle)| handle.id == collection.handle().id);
+                report.error(
+                    &key.address,
+                    &format!("collection {}", field.map_or("", |(field, _)| field)),
+                    why,
+                );
+            }
+        };
+        for collection in collections {
+            collection.scan(None, |name, stored| {
+                check(collection, name, stored);
+                true
+            });
+        }
+
+        // The rest is read once more, and not kept.
+        let Some(first) = unloaded else { return Ok(()) };
+        let prefix = key.address.rows_of(ELEMENT);
+        let mut rest = Keys::of(self.rows.extract);
+        while let Some((row, stored)) = rest.take(&prefix, false)? {
+            let (id, name) = split_element(&row, &prefix);
+            if let Some(collection) = collections.iter().find(|it| row >= *first && it.handle().id == id) {
+                check(collection, name, &stored);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_runs(
+        &mut self,
+        key: &StoredKey,
+        mut runs: Vec<Run>,
+        mut records: Records,
+        report: &mut Report,
+    ) -> Result<(), CliError> {
+        // Rows can only be taken in their order.
+        runs.sort_by_cached_key(|run| key.address.message(run.id));
+
+        for run in runs {
+            report.checked.runs += 1;
+            let Some((_, job)) = self.rows.take(&key.address.message(run.id), true)? else {
+                report.warn(
+                    &key.address,
+                    &format!("run {:?}", run.name),
+                    "its job is lost, so it cannot go on".to_owned(),
+                );
+                continue;
+            };
+
+            let job = StoredJob::parse(&job).map_err(failed)?.job;
+            let records = records.remove(&run.collection()).unwrap_or_default();
+            self.replayer.check(key, run, &job, records, report);
+        }
+        Ok(())
+    }
+}
