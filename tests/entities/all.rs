@@ -35,6 +35,7 @@ mod stored;
 mod tickets;
 mod trip;
 mod trip_scripts;
+mod type_changes;
 mod workflows;
 
 /// The snippets of the manual.
@@ -43,6 +44,7 @@ mod workflows;
 mod guides {
     mod collections;
     mod entities;
+    mod new_version;
     mod quarantine;
     mod timers;
     mod visitors;

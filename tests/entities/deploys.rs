@@ -147,10 +147,8 @@ fn one_key_does_not_stop_an_index() {
     }
 
     let page = query(&node, "/tills/by_length");
-    assert_eq!(
-        page,
-        json!({ "entries": [{ "key": "good", "term": 1 }], "next": null, "unindexed": ["bad0"] })
-    );
+    assert_eq!(page["entries"], json!([{ "key": "good", "term": 1 }]));
+    assert_eq!([&page["incomplete"], &page["unindexed"]], [&json!(true), &json!(["bad0"])]);
     wait_until("doctor names it", || doctor(&node).contains(r#"tills "bad0" may be missing in queries"#));
 
     run(&node, r#"entities set tills bad0 {"receipts":[]} --yes"#).unwrap();

@@ -69,6 +69,21 @@ meter! {
     }
 }
 
+meter! {
+    ReadsEarly, 2,
+
+    #[convert(from = 1)]
+    fn from_state(mut old: Self) -> Self {
+        old.raise_first();
+        old
+    }
+
+    #[convert(from = 1, elements = lengths)]
+    fn from_metres(metres: u64) -> u64 {
+        metres * 100
+    }
+}
+
 /// It has an updated element, an untouched one, and a new one.
 fn half_converted() -> KeyTest<Centimetres> {
     let mut meter = KeyTest::<Metres>::new("a");
@@ -109,6 +124,19 @@ fn a_conversion_can_be_deleted_only_after_the_migration() {
     let mut meter = meter.deploy::<Centimetres>();
     meter.migrate().unwrap();
     assert_eq!(meter.deploy::<WithoutConversion>().call().all().unwrap(), [(101, 1), (200, 2), (3, 3)]);
+}
+
+#[test]
+fn a_conversion_is_neither_bypassed_nor_too_late() {
+    let mut meter = KeyTest::<Metres>::new("a");
+    meter.call().push(1).unwrap();
+
+    let mut meter = meter.deploy::<ReadsEarly>();
+    assert!(meter.call().push(2).unwrap_err().to_string().contains("would see unconverted elements"));
+
+    let mut meter = meter.deploy::<WithoutConversion>();
+    meter.call().push(2).unwrap();
+    assert_eq!(meter.deploy::<Centimetres>().call().all().unwrap(), [(100, 1), (2, 2)]);
 }
 
 #[test]

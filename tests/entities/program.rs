@@ -1,13 +1,14 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo`, `club` or `trip`, or is `earlier-shop` or `present-shop`. `LEDGER_RELEASE` is the
-//! version that the program states.
+//! `faulty`, `echo`, `club`, `trip`, `tickets` or `retyped`, or is `earlier-shop` or `present-shop`.
+//! `LEDGER_RELEASE` is the version that the program states.
 
 mod club;
 mod echo;
 mod faulty;
 mod probe;
+mod retyped;
 mod sized;
 mod tickets;
 mod trip;
@@ -168,6 +169,7 @@ fn main() -> std::process::ExitCode {
         Ok("echo") => modules.entity::<echo::Echo>(),
         Ok("club") => club::add(modules),
         Ok(version @ ("first-tickets" | "second-tickets")) => tickets::add(modules, version),
+        Ok(version @ ("retyped-before" | "retyped-after")) => retyped::add(modules, version),
         Ok("trip") => trip::add(modules),
         Ok("corrected-trip") => modules.entity::<trip::Corrected>(),
         Ok("earlier-shop") => return earlier_shop::main(),

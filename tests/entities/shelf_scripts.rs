@@ -143,16 +143,16 @@ fn an_index_outlasts_a_rollback() {
 }
 
 #[test]
-fn a_bad_key_stops_the_build() {
+fn a_build_passes_a_bad_key_and_queries_name_it() {
     passes(1, async |cluster| {
         deploy(&cluster, NodeBuilder::entity::<PlainShelf>).await;
         run(&cluster, "ann", (0..101).map(|key| Put(key, 0))).await;
         deploy(&cluster, NodeBuilder::entity::<Shelf>).await;
-        let why = lengths(&cluster).await.unwrap_err();
-        assert!(
-            why.contains(r#"key "ann": the index by_entry has 101 terms of one key: up to 100"#),
-            "{why}"
-        );
+        let unindexed = || {
+            cluster
+                .at(1, async |client| client.entities::<Shelf>().index().by_entry().await.unwrap().unindexed)
+        };
+        assert_eq!(unindexed().await.unwrap(), ["ann"]);
 
         assert!(
             try_run(&cluster, "bob", vec![Put(666, 0)])
@@ -162,7 +162,7 @@ fn a_bad_key_stops_the_build() {
         );
 
         run(&cluster, "ann", [Remove(0)]).await;
-        pause(2000).await;
+        assert!(unindexed().await.unwrap().is_empty());
         assert_eq!(lengths(&cluster).await, Ok(vec![0]));
     });
 }

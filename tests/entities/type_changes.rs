@@ -248,7 +248,8 @@ fn exchange(node: &RunningNode, module: &str, callee: usize, rows: &[Row]) -> Ve
 
     wait_for(&format!("{} serves a key of the {module}", VERSIONS[callee]), || {
         let key = (0..100).map(|number| number.to_string()).find(|key| is_at_callee(key))?;
-        let both = |row: &Row| ["argument", "reply"].map(|action| cross(node, module, action, row.name, &key));
+        let both =
+            |row: &Row| ["argument", "reply"].map(|action| cross(node, module, action, row.name, &key));
         let outcomes = Vec::from_iter(rows.iter().map(both));
 
         // The key may have got another leader meanwhile.

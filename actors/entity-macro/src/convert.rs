@@ -79,8 +79,9 @@ pub(crate) fn add(function: &ImplItemFn, entity: &mut Entity) -> Result<()> {
 pub(crate) fn items(entity: &Entity) -> TokenStream {
     let state = &entity.state;
     let of_states = entity.conversions.iter().map(|(from, function)| {
+        let encoded = quote!(encoded);
         let converted =
-            quote_spanned!(function.span()=> __ringwork::internal::decode(encoded).map(<#state>::#function));
+            quote_spanned!(function.span()=> __ringwork::internal::decode(#encoded).map(<#state>::#function));
         quote!(if version <= #from { return ::core::option::Option::Some(#converted); })
     });
 

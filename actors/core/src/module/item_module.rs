@@ -172,7 +172,8 @@ fn run<M: ItemModule, C: Command<M>>(
     let reply = command.run(items)?;
 
     // Earlier releases neither send nor read values with names.
-    let encode = if value::is_named(body) { value::encode_named } else { value::compact::encode_message };
+    let knows_names = value::is_named(body) || value::is_typed(body) && !value::has_earlier_readers();
+    let encode = if knows_names { value::encode_named } else { value::compact::encode_message };
     encode(&reply).map_err(ItemsError::Unwritable)
 }
 

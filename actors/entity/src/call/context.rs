@@ -26,12 +26,15 @@ const EVENT_BYTES_MAX: usize = 64 * 1024;
 const EFFECTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 const PERIOD_MIN: Duration = Duration::from_millis(10);
 
+/// Part of the panic for a shared value that is missing.
+pub(crate) const NOT_SHARED: &str = "is shared";
+
 /// The shared values of one thread, by their types.
 pub(crate) type SharedValues = Rc<BTreeMap<TypeId, Rc<dyn Any>>>;
 
 pub(crate) fn shared_value<T: Any>(shared: &SharedValues) -> Rc<T> {
     let value = shared.get(&TypeId::of::<T>()).and_then(|value| value.clone().downcast().ok());
-    value.unwrap_or_else(|| panic!("no {} is shared: register it with `.shared(|| …)`", type_name::<T>()))
+    value.unwrap_or_else(|| panic!("no {} {NOT_SHARED}: register it with `.shared(|| …)`", type_name::<T>()))
 }
 
 /// When a job runs, apart from its time.

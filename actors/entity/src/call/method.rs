@@ -216,6 +216,7 @@ impl Method {
                     _ if is_kept => {}
                     None => outcome.effects.deletes = true,
                     Some(state) => {
+                        access.needs_migration.set(crate::call::migration::is_outdated(&state, E::VERSION));
                         outcome.terms = terms_of::<E>(&load::<E>(Some(&state), &access)?.0)?;
                         (outcome.state, access.collected.borrow_mut().created) =
                             (Some(state.to_vec()), collections);

@@ -62,8 +62,10 @@ fn move_to(collection: u64, progress: &mut KeyProgress) {
 
 fn convert_page(collection: &mut Untyped, progress: &mut KeyProgress) {
     let id = collection.handle().id;
-    if id != progress.collection {
+    let has_conversion = collection.handle().conversion.is_some();
+    if (id, has_conversion) != (progress.collection, progress.has_conversion) {
         move_to(id, progress);
+        progress.has_conversion = has_conversion;
     }
 
     let most = knobs::bound("elements of a step of a migration", STEP_ELEMENTS);

@@ -65,9 +65,12 @@ pub struct IndexPage<T> {
     pub entries: Vec<IndexEntry<T>>,
     /// Where the next page begins, unless this is the last one.
     pub next: Option<String>,
-    /// The keys whose terms could not be computed, for example because their state cannot be read. They may match,
-    /// and yet be missing in `entries`. `doctor` reports them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Whether there are [`Self::unindexed`] keys. They may match, and yet be missing in `entries`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+    /// The keys whose terms could not be computed, for example because their state cannot be read. They can be
+    /// anybody's, so they are not serialized.
+    #[serde(skip)]
     pub unindexed: Vec<String>,
 }
 
@@ -310,6 +313,11 @@ impl FoundRows {
             let name = self.index.map(|index| index.name).unwrap_or_default();
             EntityError::Failed(format!("the index {name} has terms of another type; raise its version"))
         })?;
-        Ok(IndexPage { entries, next: self.next, unindexed: self.unindexed })
+        Ok(IndexPage {
+            entries,
+            next: self.next,
+            incomplete: !self.unindexed.is_empty(),
+            unindexed: self.unindexed,
+        })
     }
 }

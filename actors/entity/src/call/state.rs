@@ -266,4 +266,11 @@ mod tests {
             assert!(read(json).unwrap_err().to_string().contains(why));
         }
     }
+
+    #[test]
+    fn a_wide_number_keeps_its_sign_among_them() {
+        let stored = after(&Newer { count: 1, peer: None, new: -1_i128 }, |state| state.count += 1).unwrap();
+        assert_eq!(shown(&stored)["new"], -1);
+        assert!(decode::<Newer<u128>>(&stored).is_err());
+    }
 }

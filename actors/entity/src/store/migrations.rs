@@ -17,6 +17,8 @@ pub(crate) struct KeyProgress {
     /// The version that the other fields are about.
     pub(crate) version: u32,
     pub(crate) collection: u64,
+    /// Whether that has had a conversion so far.
+    pub(crate) has_conversion: bool,
     /// The last key that was passed in that collection, and the number of elements up to there.
     pub(crate) after: Option<Blob>,
     pub(crate) passed: u64,

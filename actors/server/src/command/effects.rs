@@ -14,8 +14,7 @@ pub(crate) fn register<E: Effect>() {
     locked(&EFFECTS).insert(E::NAME, |body| value::read::<E>(body).map(drop));
 }
 
-/// Decodes a stored effect without running it; `None` if the program has none of this name.
-pub fn check(name: &str, body: &[u8]) -> Option<Result<(), String>> {
-    let check = *locked(&EFFECTS).get(name)?;
-    Some(check(body))
+/// What decodes a stored effect without running it; `None` if no effect of this name is registered.
+pub fn check_of(name: &str) -> Option<Check> {
+    locked(&EFFECTS).get(name).copied()
 }

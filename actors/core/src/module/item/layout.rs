@@ -9,13 +9,13 @@ use super::order::Ordered;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
-/// What a type has at each place within it. For `Latest<(u64, String)>` the text is
-/// `=Latest;v=struct;v0.=unsigned;v1.=String`.
+/// What a type has at each place within it. For `Latest<(u64, String)>` the text has the lines
+/// `=Latest`, `v=struct`, `v0.=unsigned` and `v1.=String`.
 ///
 /// Two layouts conflict only at a place that both know. So an enum can gain variants at its end.
 #[derive(Default)]
 pub struct Layout {
-    /// A kind, which the names of fields or variants may follow after spaces.
+    /// A kind, which the names of fields or variants may follow after spaces. `+2` says that two are aliases.
     places: BTreeMap<String, String>,
 }
 
@@ -32,7 +32,7 @@ impl Layout {
 
     /// The layout of a type in the compact encoding.
     pub(crate) fn compact<T: DeserializeOwned>() -> Self {
-        Self { places: tracing::places_of(|tracer| drop(T::deserialize(tracer))) }
+        Self { places: tracing::places_of(|tracer| T::deserialize(tracer).is_ok()) }
     }
 
     /// Adds the layout of a part, under a letter.
@@ -41,15 +41,16 @@ impl Layout {
         self
     }
 
+    /// Replicas keep the greater text. A line break sorts below a space, so that is the one with more variants.
     pub(crate) fn text(&self) -> String {
-        Vec::from_iter(self.places.iter().map(|(place, kind)| format!("{place}={kind}"))).join(";")
+        Vec::from_iter(self.places.iter().map(|(place, kind)| format!("{place}={kind}"))).join("\n")
     }
 }
 
 /// Says how the texts of two layouts conflict, if they do.
 pub(crate) fn conflict(stored: &str, present: &str) -> Option<String> {
     fn places(text: &str) -> impl Iterator<Item = (&str, &str)> {
-        text.split(';').filter_map(|entry| entry.split_once('='))
+        text.lines().filter_map(|entry| entry.split_once('='))
     }
 
     let present = BTreeMap::from_iter(places(present));
@@ -61,11 +62,25 @@ pub(crate) fn conflict(stored: &str, present: &str) -> Option<String> {
 
 /// Names are not encoded. So a field or a variant can be renamed, but it cannot move.
 fn is_compatible(before: &str, now: &str) -> bool {
-    let before = Vec::from_iter(before.split(' '));
-    let now = Vec::from_iter(now.split(' '));
-    let has_moved = |(at, name): (usize, &&str)| now.get(at) != Some(name) && now.contains(name);
+    fn words_and_aliases(kind: &str) -> (Vec<&str>, isize) {
+        let counted =
+            kind.rsplit_once(" +").and_then(|(words, aliases)| Some((words, aliases.parse().ok()?)));
+        let (words, aliases) = counted.unwrap_or((kind, 0));
+        (words.split(' ').collect(), aliases)
+    }
 
-    before.first() == now.first() && !before.iter().enumerate().any(has_moved)
+    let (before, aliases_before) = words_and_aliases(before);
+    let (now, aliases_now) = words_and_aliases(now);
+    let places = before
+        .iter()
+        .enumerate()
+        .skip(1)
+        .filter_map(|(at, name)| Some((at as isize, now.iter().rposition(|it| it == name)? as isize)));
+
+    // serde lists aliases among the names, so a new one shifts those behind it.
+    let added = aliases_now - aliases_before;
+    let is_in_place = |(before, now): (isize, isize)| (added.min(0)..=added.max(0)).contains(&(now - before));
+    before.first() == now.first() && places.clone().all(is_in_place) && places.map(|(_, now)| now).is_sorted()
 }
 
 const UNSIGNED: [&str; 6] = ["u8", "u16", "u32", "u64", "u128", "usize"];
@@ -95,13 +110,12 @@ pub fn ordered_type<T: Ordered>() -> String {
         }
 
         // The name of an author's type says nothing about its bytes, but how many of them it takes does.
-        let mut zeros = &[0; 256][..];
-        let is_taken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| take(&mut zeros)));
-        if is_taken.is_ok() {
-            format!("own-order-of-{}-bytes", 256 - zeros.len())
-        } else {
-            "own-order".to_owned()
-        }
+        let taken_of = |byte| {
+            let mut rest = &[byte; 256][..];
+            let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| take(&mut rest)));
+            ended.map_or(0, |_| 256 - rest.len())
+        };
+        format!("own-order-{}-{}", taken_of(0), taken_of(1))
     }
 
     describe(std::any::type_name::<T>(), |bytes| T::take(bytes).is_some())
@@ -125,8 +139,12 @@ mod tests {
 
     #[derive(Deserialize)]
     enum Grown {
+        #[serde(alias = "Branch")]
         Twig(Box<Self>, Vec<Self>),
-        Leaf { mass: u64 },
+        Leaf {
+            #[serde(alias = "weight")]
+            mass: u64,
+        },
         Fruit,
     }
 
@@ -155,7 +173,20 @@ mod tests {
     #[test]
     fn the_stored_texts_stay() {
         let layout = Layout::named("Latest").with('v', Layout::compact::<(u64, String)>());
-        assert_eq!(layout.text(), "=Latest;v=struct;v0.=unsigned;v1.=String");
+        assert_eq!(layout.text(), "=Latest\nv=struct\nv0.=unsigned\nv1.=String");
         assert_eq!(ordered_type::<(u32, Option<String>)>(), "unsigned,Option,String");
+    }
+
+    #[test]
+    fn a_change_is_found_behind_a_date() {
+        fn date<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+            Some(String::deserialize(from)?)
+                .filter(|text| text.ends_with('Z'))
+                .ok_or_else(|| serde::de::Error::custom("no date"))
+        }
+        #[derive(Deserialize)]
+        struct Payment<T>(#[serde(deserialize_with = "date")] String, T);
+
+        assert!(conflicts::<Payment<u64>, Payment<i64>>());
     }
 }

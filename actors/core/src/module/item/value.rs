@@ -14,7 +14,7 @@ mod tests;
 mod tokens;
 mod writer;
 
-pub use notes::Note;
+pub use notes::{Note, inherit_wide_notes};
 pub use reader::with_ignored_fields;
 pub use tokens::NAMED_PREFIX;
 pub use writer::EncodeError;
@@ -205,7 +205,7 @@ fn explained(encoded: &[u8], why: &str, type_name: fn() -> String) -> String {
     }
 }
 
-/// Like [`decode`], for what [`encode_named`] of any release has written. The error is a whole sentence.
+/// Like [`decode`], for what [`encode_named`] of any release has written.
 ///
 /// Releases up to 0.2.0 wrote `u64`, `String`, `Vec<u8>`, and values that MessagePack would change, without their type.
 /// If `T` would not have been written in that way, its type has changed since, and the bytes are those of another one.
@@ -213,12 +213,25 @@ pub fn read<T: Serialize + DeserializeOwned + 'static>(encoded: &[u8]) -> Result
     let direct = decode_plainly::<T>(encoded);
     let read = match direct {
         _ if is_typed(encoded) || compact::is_simple::<T>() => direct,
-        Ok(value) if !encode_for(Readers::Operators, &value, LEVELS_MAX).is_ok_and(|it| is_named(&it)) => {
-            Ok(value)
-        }
+        Ok(value) if has_needed_compact(&value) => Ok(value),
         _ => decode_plainly(&compact::simple_as_named(encoded).unwrap_or_else(|| NAMED_PREFIX.to_vec())),
     };
     read.map_err(|why| explained(encoded, &why, type_name::<T>))
+}
+
+/// Whether release 0.2.0 could not read this value back from MessagePack.
+fn has_needed_compact<T: Serialize + DeserializeOwned>(value: &T) -> bool {
+    const EARLIER_LEVELS_MAX: usize = 127;
+    let Ok(plain) = write(value, Style::Named, EARLIER_LEVELS_MAX) else { return true };
+
+    let mut reader = Reader::new(&plain.bytes);
+    reader.narrows_numbers = false;
+    let Ok(read) = T::deserialize(&mut reader) else { return true };
+
+    match (codec::encode(&read), codec::encode(value)) {
+        (Ok(read), Ok(value)) => !have_same_bytes(&read, &value),
+        _ => false,
+    }
 }
 
 /// Reads a value for display, as a type that takes anything. Numbers beyond 64 bits become texts.

@@ -286,12 +286,17 @@ fn the_format_of_items_does_not_change() {
     let mut seen = Counter::default();
     seen.add(ReplicaId(2), 300);
     let old = Old { user: "ann".to_owned(), size: Max(7), seen };
-    let bytes = codec::encode(&Record::new(old, HybridTime(5))).unwrap();
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(
-        hex,
-        "050003047365656e020e010800000000000000020302012c0473697a650002010704757365720005616e6e0000"
-    );
+    let bytes = codec::encode(&Record::new(old.clone(), HybridTime(5))).unwrap();
+    let fields = b"\x04seen\x02\x0e\x01\x08\0\0\0\0\0\0\0\x02\x03\x02\x01\x2c\x04size\0\x02\x01\x07\x04user\0\x05ann\0\0";
+    let layouts = b"\x08\0layouts\x02\x1e\x02\x04seen\x08=Counter\x04size\x09=unsigned";
+    assert_eq!(bytes, [&[5, 0, 4][..], layouts, fields].concat());
+
+    // Releases up to 0.2.0 have stored no layouts. Such a record keeps its bytes until it is written.
+    let earlier = [&[5, 0, 3][..], fields].concat();
+    let record: Record<Old> = codec::decode(&earlier).unwrap();
+    assert_eq!(codec::encode(&record).unwrap(), earlier);
+    assert_eq!(record.at(0), Some(old));
+
     let key = stored_key::<Session>(b"a\0b", &258);
     assert_eq!(key, [b'a', 0, 255, b'b', 0, 0, 2, 1, 2]);
 }

@@ -1,10 +1,10 @@
 //! Converts the elements of earlier versions when they are read.
 //!
-//! When a state gets a new version, its collections keep their rows. Their [handles](super::Handle) say which version
+//! When a state gets a new version, its collections keep their rows. Their [handles](Handle) say which version
 //! the rows have, and which function converts them. An element that is written from then on carries the new version.
 
 use super::elements::Elements;
-use super::handle::Assigned;
+use super::handle::{Assigned, Handle};
 use super::scope::{self, Access, Pass, Versions};
 use crate::call::entity::{ElementConversion, Entity, Value};
 use crate::call::state;
@@ -59,6 +59,21 @@ pub(crate) fn load_given<E: Entity>(
 }
 
 impl Versions {
+    /// What a stored handle becomes in a call of this program.
+    pub(super) fn bring_up_to_date(self, handle: Handle) -> Handle {
+        if handle.count == 0 {
+            return handle.converted_to(self.of_program);
+        }
+
+        // From now on each written element carries its version, so the older ones can still be told apart later.
+        let is_raised = handle.version == self.of_state && self.of_state < self.of_program;
+        let lacks_conversions = || self.conversions.iter().all(|it| it.from < self.of_state);
+        if is_raised && lacks_conversions() && !value::has_earlier_readers() {
+            return Handle { takes_late_conversion: true, ..handle };
+        }
+        handle
+    }
+
     fn conversions_of(self, field: u32) -> impl Iterator<Item = &'static ElementConversion> {
         self.conversions.iter().filter(move |it| Assigned::of(it.field, it.from).field == field)
     }
@@ -68,8 +83,10 @@ impl Elements {
     /// See [`Collection::assign`]. The conversions of a field come in the order of their versions.
     pub(super) fn assign(&self, field: &str, from: u32) {
         let refuse = |access: &Access, why: &str| {
-            let why =
-                format!("{field} {why}; go back to the version before, and run 'entities migrate' first");
+            let why = format!(
+                "{field} {why}. First deploy a version without this conversion of its elements, and run \
+                 'entities migrate'. Then add the conversion in the next version"
+            );
             access.check::<()>(Err(state::unreadable(access.address.parts(), &why)));
         };
 
@@ -85,8 +102,10 @@ impl Elements {
 
         let versions = access.versions.get();
         let wanted = Assigned::of(field, from);
-        let is_needed = from >= versions.of_state;
-        let is_taken_on = match self.handle.get().conversion {
+        // A conversion that was forgotten in a deploy can follow in the next one.
+        let handle = self.handle.get();
+        let is_needed = from >= versions.of_state || handle.takes_late_conversion && from >= handle.version;
+        let is_taken_on = match handle.conversion {
             None => is_needed,
             Some(earlier) if earlier.field == wanted.field => false,
             // The field was renamed while its elements were being converted.
@@ -95,11 +114,15 @@ impl Elements {
             {
                 true
             }
-            Some(_) if is_needed => return refuse(access, "is still being converted for another field"),
+            Some(_) if from >= versions.of_state => {
+                return refuse(access, "is still being converted for another field");
+            }
             Some(_) => false,
         };
-        if is_taken_on {
-            self.handle.update(|handle| super::Handle { conversion: Some(wanted), ..handle });
+        if is_taken_on && self.was_read_early.get() {
+            refuse(access, "is read by the conversion of the state, which would see unconverted elements");
+        } else if is_taken_on {
+            self.handle.update(|handle| Handle { conversion: Some(wanted), ..handle });
         }
     }
 
@@ -133,6 +156,10 @@ impl Elements {
 
     pub(super) fn try_decode<V: Value>(&self, stored: &[u8]) -> Result<V, String> {
         let _outside = scope::leave();
+        if scope::is_converting() {
+            self.was_read_early.set(true);
+        }
+
         let (stamp, encoded) = state::split(stored);
         let Some(conversion) = self.conversion_for(stamp)? else { return value::read(encoded) };
 

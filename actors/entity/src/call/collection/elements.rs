@@ -40,12 +40,22 @@ pub(super) struct Elements {
     is_converted: bool,
     /// Its elements were read from a plain list or map in the state.
     pub(super) was_in_state: bool,
+    /// The conversion of the state has read some of them, before their own conversion could be assigned.
+    pub(super) was_read_early: Cell<bool>,
 }
 
 impl Elements {
     pub(super) fn new(handle: Handle) -> Self {
         let (stored, changes, floor, is_converted) = Default::default();
-        Self { handle: Cell::new(handle), stored, changes, floor, is_converted, was_in_state: false }
+        Self {
+            handle: Cell::new(handle),
+            stored,
+            changes,
+            floor,
+            is_converted,
+            was_in_state: false,
+            was_read_early: Cell::new(false),
+        }
     }
 
     pub(super) fn open(text: &str, shape: Shape) -> Result<Self, String> {
@@ -53,9 +63,8 @@ impl Elements {
         let handle = Handle::parse(text).filter(|handle| handle.shape == shape);
         let mut handle =
             handle.ok_or_else(|| format!("something else is stored in place of a {}", shape.name()))?;
-        if pass == Pass::Read && handle.count == 0 {
-            handle.version = access.versions.get().of_program;
-            handle.conversion = None;
+        if pass == Pass::Read {
+            handle = access.versions.get().bring_up_to_date(handle);
         }
 
         let prefix = (pass == Pass::Read && handle.id != 0).then(|| access.address.element(handle.id, &[]));

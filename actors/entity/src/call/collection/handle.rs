@@ -36,6 +36,8 @@ pub(crate) struct Handle {
     pub(crate) revision: u64,
     /// All elements have at least this version of the entity. One that has a higher version says so itself.
     pub(crate) version: u32,
+    /// The program that has raised the version had no conversion of elements. It may have been forgotten.
+    pub(crate) takes_late_conversion: bool,
     /// What converts its older elements. It stays with the collection if a method moves that to another field.
     pub(crate) conversion: Option<Assigned>,
 }
@@ -56,12 +58,24 @@ impl Assigned {
 
 impl fmt::Display for Handle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { shape, key_type, id, first, count, bytes, revision, version, conversion } = self;
+        let Self {
+            shape,
+            key_type,
+            id,
+            first,
+            count,
+            bytes,
+            revision,
+            version,
+            takes_late_conversion,
+            conversion,
+        } = self;
         write!(f, "{PREFIX}{} {key_type} {id} {first} {count} {bytes} {revision}", shape.name())?;
 
         // Earlier releases ignore these numbers.
         match conversion {
             Some(Assigned { field, from }) => write!(f, " {version} {field} {from}>"),
+            None if *takes_late_conversion => write!(f, " {version} 0>"),
             None if *version > 1 => write!(f, " {version}>"),
             None => f.write_str(">"),
         }
@@ -79,8 +93,14 @@ impl Handle {
             bytes: 0,
             revision: 0,
             version: 1,
+            takes_late_conversion: false,
             conversion: None,
         }
+    }
+
+    /// The handle once all elements have this version.
+    pub(crate) fn converted_to(self, version: u32) -> Self {
+        Self { version, takes_late_conversion: false, conversion: None, ..self }
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -89,18 +109,22 @@ impl Handle {
         let shape = [Shape::Map, Shape::Log].into_iter().find(|shape| shape.name() == name)?;
 
         let mut next = || words.next()?.parse::<u64>().ok();
+        let [key_type, id, first, count, bytes, revision] =
+            [next()?, next()?, next()?, next()?, next()?, next()?];
+        let [version, field, from] = [(); 3].map(|()| next().map(|number| number as u32));
+        let conversion = field.zip(from).map(|(field, from)| Assigned { field, from });
+
         Some(Self {
             shape,
-            key_type: next()?,
-            id: next()?,
-            first: next()?,
-            count: next()?,
-            bytes: next()?,
-            revision: next()?,
-            version: next().unwrap_or(1) as u32,
-            conversion: next()
-                .zip(next())
-                .map(|(field, from)| Assigned { field: field as u32, from: from as u32 }),
+            key_type,
+            id,
+            first,
+            count,
+            bytes,
+            revision,
+            version: version.unwrap_or(1),
+            takes_late_conversion: field.is_some() && from.is_none(),
+            conversion,
         })
     }
 

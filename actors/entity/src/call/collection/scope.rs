@@ -131,6 +131,10 @@ impl Drop for Converting {
     }
 }
 
+pub(super) fn is_converting() -> bool {
+    IS_CONVERTING.get()
+}
+
 /// Whether no call is under way, as in a unit test. Nothing will be stored then, so collections check the limits.
 pub(super) fn is_without_node() -> bool {
     ACCESS_COUNT.get() == 0

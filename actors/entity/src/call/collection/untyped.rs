@@ -86,7 +86,7 @@ impl Untyped {
     /// Records that all elements have the program's version.
     pub(crate) fn finish_migration(&mut self) {
         if let Some(version) = self.elements.stamp() {
-            self.elements.handle.set(Handle { version, conversion: None, ..self.handle() });
+            self.elements.handle.set(self.handle().converted_to(version));
         }
     }
 

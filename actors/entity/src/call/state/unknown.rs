@@ -22,6 +22,7 @@ pub(super) fn keep(
     reads_alike: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, EntityError> {
     let (Some(stored_tree), Some(before)) = (parse(stored), parse(before)) else { return Ok(None) };
+    let sources = [stored, after];
     let mut unknown = BTreeMap::<String, bool>::new();
     carry_over(&stored_tree, &before, before.clone(), &mut |name, value| {
         *unknown.entry(name_of(name)).or_insert(true) &= is_alike_in_json(value);
@@ -52,7 +53,9 @@ pub(super) fn keep(
 
     let with = |is_kept: &dyn Fn(&String) -> bool| {
         let whole = carry_over(&stored_tree, &before, after.clone(), &mut |name, _| is_kept(&name_of(name)));
-        Some(format.write(whole)).filter(|whole| reads_alike(whole))
+        let mut whole = format.write(whole);
+        ringwork_core::internal::value::inherit_wide_notes(&mut whole, &sources);
+        Some(whole).filter(|whole| reads_alike(whole))
     };
     // A field under its former name, for example, must not come back.
     Ok(with(&|_| true).or_else(|| {

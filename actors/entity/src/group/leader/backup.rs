@@ -10,10 +10,12 @@ use crate::call::protocol::{Answer, RestoreStep, encoded};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::jobs::needs_upgrade;
+use crate::store::migrations::SEARCHES;
 use crate::store::rows::{self, CALL_RECEIPT, HORIZON, MESSAGE_RECEIPT};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::context::entity_hooks;
+use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::stored;
 use ringwork_platform::locks::locked;
 
@@ -69,6 +71,13 @@ impl Leader {
                 self.open_indexes(&|_| !planted(Mutant::KeepIndexesInRestore))?;
                 self.mode.rows.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
+                // A search has not seen the restored keys.
+                changes.extend(
+                    self.pending
+                        .candidates(&KeyRange::prefix(SEARCHES), usize::MAX)?
+                        .into_iter()
+                        .map(|row| (row, None)),
+                );
                 self.sessions.look_again(self.now());
                 self.stuck_from = Some(Bytes::from_static(&[rows::STUCK]));
                 self.survey.look_again(self.now());

@@ -34,6 +34,8 @@ pub(super) struct Migrations {
     /// No key that waits for its next step is before this row; `None` if there is none at all.
     keys_from: Option<Bytes>,
     may_have_search: bool,
+    /// The keys whose step waits behind an `async` method.
+    queued: std::collections::BTreeSet<Address>,
 }
 
 impl Migrations {
@@ -41,6 +43,7 @@ impl Migrations {
         Self {
             keys_from: has_raised_versions.then(|| migrations::KEYS.into()),
             may_have_search: has_raised_versions,
+            queued: Default::default(),
         }
     }
 
@@ -136,6 +139,9 @@ impl Leader {
 
         // It waits for its turn like any other call, because an `async` method may have the key.
         let arguments = codec::encode(&progress)?.into();
+        if !self.migrations.queued.insert(address.clone()) {
+            return Ok(());
+        }
         let call = Call::new(address, MIGRATE.to_owned(), arguments, Identity::Call(self.fresh_call_id()));
         self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default(), batch: None });
         Ok(())
@@ -143,6 +149,8 @@ impl Leader {
 
     /// Stores how far a key has come. If that is lost, the step is repeated, and finds its elements converted.
     pub(super) fn end_migration_step(&mut self, address: &Address, answer: Answer) {
+        self.migrations.queued.remove(address);
+
         let row = migrations::key_row(address.parts());
         let is_lasting = |error: &EntityError| match error {
             EntityError::Refused(_) => error.is_quarantined() || state::is_unusable(error),

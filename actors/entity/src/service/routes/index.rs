@@ -38,6 +38,15 @@ impl TermField {
     }
 }
 
+/// The route's permission covers all keys, so it may name these.
+#[derive(serde::Serialize)]
+struct WithUnindexed<'a, T> {
+    #[serde(flatten)]
+    page: &'a crate::call::query::IndexPage<T>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    unindexed: &'a [String],
+}
+
 /// The route of an index, without its types.
 pub struct IndexRoute {
     pub(super) index: Index,
@@ -63,7 +72,10 @@ impl IndexRoute {
             summary,
             fields,
             schema,
-            json: |rows| Ok(serde_json::to_vec(&rows.typed::<T>()?)),
+            json: |rows| {
+                let page = rows.typed::<T>()?;
+                Ok(serde_json::to_vec(&WithUnindexed { page: &page, unindexed: &page.unindexed }))
+            },
         }
     }
 
@@ -137,7 +149,8 @@ impl IndexRoute {
                     (json!({ "type": "array", "items": entry }), json!({ "type": ["string", "null"] }));
                 let unindexed =
                     json!({ "type": "array", "items": text(), "description": "Keys that may be missing" });
-                let properties = json!({ "entries": entries, "next": next, "unindexed": unindexed });
+                let mut properties = json!({ "entries": entries, "next": next, "unindexed": unindexed });
+                properties["incomplete"] = json!({ "type": "boolean" });
                 let page =
                     json!({ "type": "object", "properties": properties, "required": ["entries", "next"] });
                 operation["responses"]["200"]["content"] = json!({ "application/json": { "schema": page } });

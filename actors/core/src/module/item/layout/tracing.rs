@@ -1,6 +1,6 @@
 //! Finds the layout of a type by watching what its `Deserialize` asks for. Each pass takes other variants of its enums.
 //!
-//! The type gets made-up values. If it refuses one, as a date refuses the text "1", the rest of that pass is not seen.
+//! The type gets made-up values. If it refuses all that are tried for a field, the fields behind that are not seen.
 
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
@@ -10,6 +10,17 @@ const PASSES_MAX: usize = 256;
 /// The layout is stored with each item, so only the first places of a huge type are kept.
 const PLACES_MAX: usize = 128;
 const LEVELS_MAX: usize = 12;
+/// For texts, and for the types that are written as texts.
+const TEXTS: [&str; 8] = [
+    "1",
+    "2001-01-01T01:01:01Z",
+    "2001-01-01T01:01:01",
+    "2001-01-01",
+    "01:01:01",
+    "https://example.org",
+    "ann@example.org",
+    "1.1.1",
+];
 
 #[derive(Default)]
 pub(super) struct Tracer {
@@ -19,15 +30,26 @@ pub(super) struct Tracer {
     around: Vec<&'static str>,
     /// How often each enum was passed.
     visits: BTreeMap<String, usize>,
+    /// How many texts were refused at each place, and the place of the last value if that was a text.
+    refused_texts: BTreeMap<String, usize>,
+    last_text: Option<String>,
+    /// How many names of each struct or enum are aliases.
+    aliases: BTreeMap<String, usize>,
 }
 
-pub(super) fn places_of(deserialize: fn(&mut Tracer)) -> BTreeMap<String, String> {
+pub(super) fn places_of(deserialize: fn(&mut Tracer) -> bool) -> BTreeMap<String, String> {
     let mut tracer = Tracer::default();
     for _ in 0..PASSES_MAX {
         let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| deserialize(&mut tracer)));
-        if passed.is_err() || tracer.visits.is_empty() {
-            break;
+        match (passed, tracer.last_text.take()) {
+            (Ok(false), Some(place)) => *tracer.refused_texts.entry(place).or_default() += 1,
+            (Ok(_), _) if !tracer.visits.is_empty() => {}
+            _ => break,
         }
+    }
+
+    for (place, count) in tracer.aliases.into_iter().filter(|(_, count)| *count > 0) {
+        tracer.places.entry(place).and_modify(|kind| *kind += &format!(" +{count}"));
     }
     tracer.places
 }
@@ -38,8 +60,9 @@ impl Tracer {
     }
 
     fn note(&mut self, kind: &str, names: &[&str]) {
+        self.last_text = None;
         if self.places.len() < PLACES_MAX && !self.is_recursing() {
-            let names = names.iter().map(|name| format!(" {}", name.replace([' ', ';'], "_")));
+            let names = names.iter().map(|name| format!(" {}", name.replace(char::is_whitespace, "_")));
             self.places
                 .entry(self.place.clone())
                 .or_insert_with(|| kind.to_owned() + &String::from_iter(names));
@@ -104,8 +127,6 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         deserialize_f64: "f64" => visit_f64(1.0),
         deserialize_bool: "bool" => visit_bool(true),
         deserialize_char: "char" => visit_char('1'),
-        deserialize_str: "String" => visit_borrowed_str("1"),
-        deserialize_string: "String" => visit_borrowed_str("1"),
         deserialize_bytes: "bytes" => visit_borrowed_bytes(&[1; 16]),
         deserialize_byte_buf: "bytes" => visit_borrowed_bytes(&[1; 16]),
         deserialize_unit: "()" => visit_unit(),
@@ -118,6 +139,16 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     /// Such a value is written as JSON, which describes itself.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_unit()
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.note("String", &[]);
+        self.last_text = Some(self.place.clone());
+        visitor.visit_borrowed_str(TEXTS[self.refused_texts.get(&self.place).unwrap_or(&0) % TEXTS.len()])
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_str(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -175,7 +206,11 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.note("struct", fields);
-        self.deserialize_tuple(fields.len(), visitor)
+        self.enter::<V, _>(fields.len(), |mut parts| {
+            let value = visitor.visit_seq(&mut parts)?;
+            parts.tracer.aliases.insert(parts.tracer.place.clone(), parts.numbers.len());
+            Ok(value)
+        })
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -186,9 +221,16 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     ) -> Result<V::Value, Error> {
         self.note("enum", variants);
         let variant = self.next_variant(variants.len());
-        self.enter::<V, _>(0, |mut parts| {
-            parts.at(variant, |tracer| visitor.visit_enum(Variant(tracer, variant)))
-        })
+        let mut exists = true;
+        let visited = self.enter::<V, _>(0, |mut parts| {
+            parts.at(variant, |tracer| visitor.visit_enum(Variant(tracer, variant, &mut exists)))
+        });
+
+        // The variants are tried in their order, so the first one that is refused gives their number.
+        if !exists {
+            self.aliases.entry(self.place.clone()).or_insert(variants.len() - variant);
+        }
+        visited
     }
 }
 
@@ -228,14 +270,17 @@ impl<'de> de::MapAccess<'de> for Parts<'_> {
     }
 }
 
-struct Variant<'a>(&'a mut Tracer, usize);
+/// With its number, and whether the enum has that.
+struct Variant<'a>(&'a mut Tracer, usize, &'a mut bool);
 
 impl<'de> de::EnumAccess<'de> for Variant<'_> {
     type Error = Error;
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        Ok((seed.deserialize(U32Deserializer::<Error>::new(self.1 as u32))?, self))
+        let variant = seed.deserialize(U32Deserializer::<Error>::new(self.1 as u32));
+        *self.2 = variant.is_ok();
+        Ok((variant?, self))
     }
 }
 

@@ -69,3 +69,40 @@ pub(super) fn add_wide(encoded: &mut Vec<u8>, blocks: &[Wide]) {
         Note::Wide.add(encoded, &String::from_iter(blocks.iter().map(|block| char::from(*block as u8))));
     }
 }
+
+/// The blocks of 16 bytes in an encoded value, in their order.
+fn wide_blocks(encoded: &[u8]) -> Vec<&[u8]> {
+    let mut rest = encoded.strip_prefix(NAMED_PREFIX).unwrap_or_default();
+    let mut blocks = Vec::new();
+    skip_value(|| {
+        take_token(&mut rest).inspect(|token| {
+            if let Token::Bytes(block) = token
+                && block.len() == Wide::BYTES
+            {
+                blocks.push(*block);
+            }
+        })
+    });
+    blocks
+}
+
+/// Gives a value that was put together from parts of `sources` their notes about numbers of 128 bits.
+pub fn inherit_wide_notes(encoded: &mut Vec<u8>, sources: &[&[u8]]) {
+    let unknown = char::from(Wide::Bytes as u8);
+    let mut kinds = std::collections::BTreeMap::new();
+    for source in sources {
+        let noted = Note::Wide.of(source).unwrap_or_default().chars().chain(std::iter::repeat(unknown));
+        for (block, kind) in wide_blocks(source).into_iter().zip(noted) {
+            let known = kinds.entry(block).or_insert(kind);
+            if *known != kind {
+                *known = unknown;
+            }
+        }
+    }
+
+    let note =
+        String::from_iter(wide_blocks(encoded).iter().map(|block| *kinds.get(block).unwrap_or(&unknown)));
+    if note.contains(|kind| kind != unknown) {
+        Note::Wide.add(encoded, &note);
+    }
+}

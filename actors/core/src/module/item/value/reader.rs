@@ -105,6 +105,8 @@ pub(super) struct Reader<'de> {
     numbered_variant: Option<Mismatch>,
     /// Whether numbers beyond 64 bits are read as texts, for a type that only shows them.
     pub(super) shows_wide_as_text: bool,
+    /// Whether a number comes in the type that was asked for. Earlier releases did not do that.
+    pub(super) narrows_numbers: bool,
 }
 
 impl<'de> Reader<'de> {
@@ -120,6 +122,7 @@ impl<'de> Reader<'de> {
             positions: 0,
             numbered_variant: None,
             shows_wide_as_text: false,
+            narrows_numbers: true,
         }
     }
 
@@ -279,8 +282,9 @@ macro_rules! narrow_numbers {
         /// A visitor that is written by hand may take only the type that it asks for.
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Read<V::Value> {
             let number = match self.peek()? {
-                Token::Unsigned(number) => <$number>::try_from(number).ok(),
-                Token::Signed(number) => <$number>::try_from(number).ok(),
+                _ if !self.narrows_numbers => None,
+                Token::Unsigned(number) => <$number>::try_from(i128::from(number)).ok(),
+                Token::Signed(number) => <$number>::try_from(i128::from(number)).ok(),
                 _ => None,
             };
             let Some(number) = number else { return self.deserialize_any(visitor) };
@@ -293,10 +297,11 @@ macro_rules! narrow_numbers {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Mismatch;
 
-    serde::forward_to_deserialize_any!(bool u64 i64 char bytes byte_buf unit map identifier);
+    serde::forward_to_deserialize_any!(bool u64 char bytes byte_buf unit map identifier);
     narrow_numbers!(deserialize_u8(u8) => visit_u8, deserialize_u16(u16) => visit_u16);
     narrow_numbers!(deserialize_u32(u32) => visit_u32, deserialize_i8(i8) => visit_i8);
     narrow_numbers!(deserialize_i16(i16) => visit_i16, deserialize_i32(i32) => visit_i32);
+    narrow_numbers!(deserialize_i64(i64) => visit_i64);
 
     fn is_human_readable(&self) -> bool {
         false

@@ -45,10 +45,17 @@ pub(super) fn check_action(
         );
     }
 
+    if service.is_empty() && effects::check_of(name).is_none() {
+        return report.warn(
+            address,
+            place,
+            format!("`Modules::effect` has not registered {name:?}, so it is not checked, and may never run"),
+        );
+    }
+
     let check = || {
-        let read = if service.is_empty() {
-            effects::check(name, body)
-                .ok_or_else(|| format!("this program's `Modules` has no effect {name:?}"))?
+        let read = if let Some(check) = effects::check_of(name).filter(|_| service.is_empty()) {
+            check(body)
         } else {
             let lacking =
                 || format!("{service} has no method {name}; after a rename, add `#[formerly({name:?})]`");

@@ -4,6 +4,7 @@ use super::Kinds;
 use super::jobs::{check_action, guarded};
 use super::report::Report;
 use crate::call::collection::scope::Access;
+use crate::call::context::NOT_SHARED;
 use crate::call::context::SharedValues;
 use crate::call::flow::execution::{Execution, Turn};
 use crate::call::flow::host::{Attempt, Host, KeyState, Outbound};
@@ -145,14 +146,19 @@ impl<'a> Replayer<'a> {
         let journal = Journal::new(Rc::new(host), run, records);
         let (replayed, ignored) = with_ignored_fields(|| self.replay(address, job, &journal));
 
-        if let Err(why) = replayed {
-            let cause = self
-                .shared
-                .failures
-                .borrow()
-                .first()
-                .map(|why| format!(" (a shared value is missing, see --config: {why})"));
-            return report.error(address, &place, why + &cause.unwrap_or_default());
+        match replayed {
+            // The nodes may have it, from their settings or from a `NodeBuilder`.
+            Err(why) if why.contains(NOT_SHARED) => {
+                let failures = self.shared.failures.borrow();
+                let cause = failures.first().unwrap_or(&why);
+                return report.warn(
+                    address,
+                    &place,
+                    format!("it is not checked for lack of a shared value; see --config: {cause}"),
+                );
+            }
+            Err(why) => return report.error(address, &place, why),
+            Ok(()) => {}
         }
 
         report.warn_of_ignored(address, &place, ignored);
