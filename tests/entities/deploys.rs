@@ -124,6 +124,13 @@ fn a_conversion_reads_more_than_a_call_may() {
 
     assert_eq!(run(&node, "entities migrate tills").unwrap(), "tills, version 2: all keys are converted\n");
     assert_eq!(shown(&node, "tills", "small")["version"], 2);
+    run(&node, "entities migrate seats").unwrap();
+
+    node.stop();
+    let node = start(&directory, FIRST);
+    wait_until("doctor sees the rollback", || {
+        doctor(&node).contains("has a later version than this program")
+    });
 }
 
 #[test]
@@ -238,6 +245,9 @@ fn a_rolling_deploy_repeats_no_step_and_no_effect() {
         cluster.launches[number] = cluster.launches[number].clone().variable("LEDGER_VERSION", SECOND);
         cluster.start_again(number);
         run(cluster.node(number), "wait safe").unwrap();
+        wait_until("doctor knows how far it is", || {
+            doctor(cluster.node(0)).contains("finish the deploy") == (number < 2)
+        });
     }
 
     let has_ended = |key| !get(cluster.node(0), &format!("/shows/{key}/charged")).is_null();

@@ -211,6 +211,7 @@ fn the_check_warns_of_a_renamed_step_and_does_not_run_it() {
     let warning = report["warnings"][0]["detail"].as_str().unwrap();
     assert!(code == 0 && warning.contains(r#"step "charge card" anew"#), "{report}");
     assert_eq!(check(SECOND, &[&from, "--strict"]).0, 1);
+    assert_eq!(check(SECOND, &[&from, "--converted"]).1["error_count"], 2);
     assert_eq!(lines_of(&directory.path().join("work")), ["charge a"]);
 
     let (code, report) = check("echo", &[&from, "--limit=1"]);

@@ -401,7 +401,8 @@ fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs,
             findings.add("visitors", *is_problem, format!("at {name}, {found}"), "see docs/visitors.md");
         }
         for (is_problem, found) in report.entities.iter().flatten() {
-            let advice = "your program's 'entities status' shows the groups, and its 'entities show' a key";
+            let advice = "your program's 'entities status' shows the groups, 'entities show' a key, and \
+                          'entities check' all data that it cannot read";
             findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
         }
     }

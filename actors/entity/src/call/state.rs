@@ -1,6 +1,7 @@
 //! Reads the state of a key, and encodes it after a call. A state of an earlier version is converted. Within a version,
 //! an older program may lead during a rolling upgrade, so the fields that it does not know are carried over.
 
+pub(crate) mod difference;
 mod tree;
 mod unknown;
 
@@ -15,6 +16,8 @@ use serde::Serialize;
 use tree::Format;
 
 pub(crate) const STATE_BYTES_MAX: usize = growth::STATE_BYTES.most;
+/// Begins the text that a state has in place of a collection.
+pub(crate) const HANDLE_PREFIX: &str = "<rows of ";
 /// Precedes the number of any version but the first, and the encoded state.
 const VERSION_PREFIX: &[u8] = b"\xff\0vers\0";
 

@@ -11,6 +11,7 @@ const NAMED_KEYS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Concern {
+    LaterVersion,
     Unindexed,
     BeyondLimit,
     NearLimit,
@@ -27,6 +28,7 @@ impl Concern {
         match self {
             Self::Unindexed => "may be missing in queries, because its index terms cannot be computed",
             Self::BeyondLimit => "has outgrown a limit, and calls are refused",
+            Self::LaterVersion => "has a later version than this program, and refuses calls",
             Self::NearLimit => "is near a limit",
             Self::Unmigrated => "cannot be migrated",
         }
@@ -74,7 +76,7 @@ impl Notices {
     pub(crate) fn findings(&mut self, now: Moment) -> Vec<(bool, String)> {
         let mut findings = Vec::new();
         for concern in Vec::from_iter(self.0.keys().copied()) {
-            let is_problem = concern == Concern::Unindexed;
+            let is_problem = matches!(concern, Concern::LaterVersion | Concern::Unindexed);
             let keys = self.current(concern, now);
 
             for (address, Notice { why, seen_at }) in keys.iter().take(NAMED_KEYS_MAX) {

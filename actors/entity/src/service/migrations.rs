@@ -80,13 +80,6 @@ async fn migrate(
     changes::only_query(&state, &request, payload).await?;
     let consensus = consensus(&state)?;
     let kind = kind_in(&request, &consensus).await?;
-    if kind.version == 1 {
-        let why = format!(
-            "{} has version 1 on node {}, so there is nothing to convert to",
-            kind.present_name, state.core.name
-        );
-        return Err(Problem::bad_request("bad-parameter", why));
-    }
 
     if !consensus.is_unused() {
         migrations::begin(&consensus.local.caller, &kind).await?;

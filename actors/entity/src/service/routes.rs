@@ -6,7 +6,7 @@ mod query;
 
 use crate::call::client::{Entities, Key, Request, WITHIN_MAX};
 use crate::call::encoding::{self, arguments_as_written};
-use crate::call::entity::{Entity, Target};
+use crate::call::entity::Entity;
 use crate::call::flow::Workflow;
 use crate::call::method::{Allow, Handle, Method, TellPresence};
 use crate::error::EntityError;
@@ -27,8 +27,7 @@ use ringwork_http::front::problem::quoted;
 use ringwork_http::front::{AppState, Problem, only_get, only_post};
 use ringwork_server::modules::{LoggedIn, Needed, Route};
 use schemars::SchemaGenerator;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};

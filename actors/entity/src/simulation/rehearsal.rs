@@ -26,6 +26,7 @@ const RESTORED_AT_A_TIME_BYTES: usize = 64 * 1024;
 const BEGIN_ATTEMPTS_MAX: u32 = 60;
 const RESTORE_ID: &str = "rehearsal";
 
+type Portions = Vec<Vec<Bytes>>;
 type Stub = Arc<dyn Fn(CallId) -> Result<Blob, String> + Send + Sync>;
 
 /// Keys of a real backup, with their collections, timers, messages and runs, for a simulated deploy.
@@ -35,7 +36,7 @@ type Stub = Arc<dyn Fn(CallId) -> Result<Blob, String> + Send + Sync>;
 #[derive(Clone)]
 pub struct Rehearsal {
     /// The items of the backup, in the portions in which they are restored.
-    portions: Arc<Vec<Vec<Bytes>>>,
+    portions: Arc<Portions>,
     /// The simulated clocks begin here, so that timers are as far away as they were.
     pub(super) taken_ms: u64,
     steps: BTreeMap<String, Stub>,
@@ -47,10 +48,7 @@ fn is_named(address: &Address, name: &str) -> bool {
     name.split_once('/').map_or(name == address.entity(), |parts| parts == address.parts())
 }
 
-fn read_portions(
-    directory: &Path,
-    names: &[&str],
-) -> Result<(Vec<Vec<Bytes>>, u64), Box<dyn std::error::Error>> {
+fn read_portions(directory: &Path, names: &[&str]) -> Result<(Portions, u64), Box<dyn std::error::Error>> {
     let owned = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
     let has =
         move |row: &[u8]| Address::of_row(row).is_some_and(|it| owned.iter().any(|name| is_named(&it, name)));

@@ -2,8 +2,6 @@
 
 use super::World;
 use crate::history::{Operation, Outcome, Record};
-use crate::service::Service;
-use ringwork_cluster::cluster::administration::Administration;
 use ringwork_core::module::testing::Draw;
 use std::cell::Cell;
 use std::rc::Rc;

@@ -287,7 +287,8 @@ fn the_format_of_items_does_not_change() {
     seen.add(ReplicaId(2), 300);
     let old = Old { user: "ann".to_owned(), size: Max(7), seen };
     let bytes = codec::encode(&Record::new(old.clone(), HybridTime(5))).unwrap();
-    let fields = b"\x04seen\x02\x0e\x01\x08\0\0\0\0\0\0\0\x02\x03\x02\x01\x2c\x04size\0\x02\x01\x07\x04user\0\x05ann\0\0";
+    let fields = b"\x04seen\x02\x0e\x01\x08\0\0\0\0\0\0\0\x02\x03\x02\x01\x2c\
+                   \x04size\0\x02\x01\x07\x04user\0\x05ann\0\0";
     let layouts = b"\x08\0layouts\x02\x1e\x02\x04seen\x08=Counter\x04size\x09=unsigned";
     assert_eq!(bytes, [&[5, 0, 4][..], layouts, fields].concat());
 

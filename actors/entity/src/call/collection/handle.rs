@@ -1,11 +1,11 @@
 //! What the state of a key has in place of a collection.
 
+use crate::call::state::HANDLE_PREFIX as PREFIX;
 use memchr::memmem::Finder;
 use std::fmt;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-const PREFIX: &str = "<rows of ";
 const TEXT_BYTES_MAX: usize = 160;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,6 +4,7 @@ use super::elements::Elements;
 use super::handle::{Handle, Shape};
 use super::scope::{self, Access, Pass};
 use crate::call::entity::Value;
+use crate::call::state::difference::{self, Difference};
 use crate::call::{encoding, growth, state};
 use crate::error::{EntityError, panic_text};
 use bytes::Bytes;
@@ -15,10 +16,13 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
+/// Whether an element can be read, and what it loses by that.
+type Checked = Result<Option<Difference>, String>;
+
 /// What needs the types of a collection's keys and elements.
 #[derive(Clone, Copy)]
 pub(super) struct Types {
-    check: fn(&Elements, &[u8]) -> Result<(), String>,
+    check: fn(&Elements, &[u8]) -> Checked,
     rewrite: fn(&Elements, &[u8]) -> Result<Vec<u8>, String>,
     is_key: fn(&[u8]) -> bool,
     parse_key: fn(&str) -> serde_json::Result<Vec<u8>>,
@@ -28,7 +32,12 @@ pub(super) struct Types {
 impl Types {
     pub(super) fn of<K: Ordered + Value, V: Value>() -> Self {
         Self {
-            check: |elements, stored| elements.try_decode::<V>(stored).map(drop),
+            check: |elements, stored| {
+                let (_, encoded) = state::split(stored);
+                let rewritten = state::before_call(&elements.try_decode::<V>(stored)?, encoded)
+                    .map_err(|it| it.to_string())?;
+                Ok(difference::between(encoded, &rewritten))
+            },
             rewrite: |elements, stored| {
                 encoding::encode_stored(&elements.try_decode::<V>(stored)?).map_err(|it| it.to_string())
             },
@@ -110,9 +119,9 @@ impl Untyped {
     }
 
     /// Reads an element as a method would.
-    pub(crate) fn check(&self, key: &[u8], stored: &[u8]) -> Result<(), String> {
+    pub(crate) fn check(&self, key: &[u8], stored: &[u8]) -> Checked {
         self.guarded(key, || match (self.types.is_key)(key) {
-            true if self.handle().conversion.is_some() => self.rewritten(stored).map(drop),
+            true if self.handle().conversion.is_some() => self.rewritten(stored).map(|_| None),
             true => (self.types.check)(&self.elements, stored),
             false => Err("its key has another type".to_owned()),
         })

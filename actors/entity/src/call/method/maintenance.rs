@@ -5,6 +5,7 @@ use crate::call::collection::scope::Access;
 use crate::call::collection::{Handle, Untyped, change_collections, load};
 use crate::call::entity::Entity;
 use crate::call::inspect::{self, ElementRepair};
+use crate::call::state::difference::{self, Difference};
 use crate::call::{growth, migration, state};
 use crate::error::EntityError;
 use ringwork_core::wire::codec;
@@ -14,7 +15,8 @@ use std::rc::Rc;
 type Change<'a> = &'a dyn Fn(&mut [Untyped]) -> Result<Vec<u8>, EntityError>;
 
 /// Reads a state as its next write would, and shows its collections to the last argument. It stores nothing.
-pub(crate) type Examine = fn(&[u8], &Rc<Access>, &mut dyn FnMut(&[Untyped])) -> Result<(), EntityError>;
+pub(crate) type Examine =
+    fn(&[u8], &Rc<Access>, &mut dyn FnMut(&[Untyped])) -> Result<Option<Difference>, EntityError>;
 
 fn with_collections<E: Entity>(input: &Input, change: Change<'_>) -> Result<Outcome, EntityError> {
     // A key that was deleted meanwhile must not come back.
@@ -35,9 +37,9 @@ fn repair(
 ) -> Result<Vec<u8>, EntityError> {
     let id = inspect::handle_at(input.stored.as_deref().unwrap_or_default(), &repair.field)?.id;
     let collection = collections.iter_mut().find(|collection| collection.handle().id == id);
-    let collection = collection.ok_or_else(|| {
-        EntityError::Wrong("this version of the program does not keep that collection".to_owned())
-    })?;
+    let why = "this version drops or rebuilds that collection when it converts the state; correct the conversion, \
+               or replace the state with 'entities set'";
+    let collection = collection.ok_or_else(|| EntityError::Wrong(why.to_owned()))?;
 
     let before = collection.repair(&repair.element, repair.json.as_deref().map(str::as_bytes))?;
     Ok(state::shown(&before).to_string().into_bytes())
@@ -82,8 +84,8 @@ pub(crate) fn examine<E: Entity>(
     stored: &[u8],
     access: &Rc<Access>,
     show: &mut dyn FnMut(&[Untyped]),
-) -> Result<(), EntityError> {
-    let (entity, unconverted) = load::<E>(Some(stored), access)?;
+) -> Result<Option<Difference>, EntityError> {
+    let (entity, _) = load::<E>(Some(stored), access)?;
     if Handle::find_in(stored).next().is_some() {
         change_collections(&entity, access, |collections| {
             show(collections);
@@ -91,9 +93,18 @@ pub(crate) fn examine<E: Entity>(
         })?;
     }
 
+    // What a conversion drops, its author has chosen.
+    let (version, encoded) = state::split(stored);
+    let has_conversion = E::convert(version, &[]).is_some();
+    let lost = if has_conversion {
+        None
+    } else {
+        difference::between(encoded, &before_call(&entity, Some(encoded), access)?)
+    };
+
     // A conversion, or the default of a new field, can take a state beyond a limit.
-    if unconverted.is_none() || stored.len() > growth::STATE_BYTES.most / 16 {
-        return changed::<E>(&entity, &[], None, access).map(drop);
+    if has_conversion || stored.len() > growth::STATE_BYTES.most / 16 {
+        return changed::<E>(&entity, &[], None, access).map(|_| lost);
     }
-    terms_of::<E>(&entity).map(drop)
+    terms_of::<E>(&entity).map(|_| lost)
 }

@@ -67,3 +67,8 @@ pub(super) fn json_of(value: Value) -> serde_json::Value {
         other => serde_json::from_str(&name_of(&other)).unwrap_or_else(|_| name_of(&other).into()),
     }
 }
+
+/// serde can leave a field with such a value out.
+pub(super) fn is_empty(value: &Value) -> bool {
+    [Value::Nil, false.into(), 0.into(), "".into(), Value::Array(vec![]), Value::Map(vec![])].contains(value)
+}

@@ -68,10 +68,11 @@ pub(super) fn keep(
 /// A field that `given` has and `read` lacks. serde can leave empty ones out.
 pub(super) fn first_with_a_value(given: &[u8], read: &[u8]) -> Option<String> {
     let (given, read) = parse(given).zip(parse(read))?;
-    let empty = [Value::Nil, false.into(), 0.into(), "".into(), Value::Array(vec![]), Value::Map(vec![])];
+
     let mut first = None;
     carry_over(&given, &read, read.clone(), &mut |name, value| {
-        first = first.take().or_else(|| (!empty.contains(value)).then(|| format!("{:?}", name_of(name))));
+        first =
+            first.take().or_else(|| (!super::tree::is_empty(value)).then(|| format!("{:?}", name_of(name))));
         false
     });
     first

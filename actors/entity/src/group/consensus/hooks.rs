@@ -266,6 +266,7 @@ impl Health for Consensus {
                     .into_iter()
                     .chain(self.unusable_state())
                     .chain(self.stuck_runs())
+                    .chain(is_claimant.then(|| self.unfinished_deploy()).flatten())
                     .chain(self.lagging())
                     .chain(self.too_few_groups(state.members().count()).filter(|_| is_claimant))
                     .map(|why| (false, why)),
@@ -504,6 +505,12 @@ impl Consensus {
         ]
         .into_iter()
         .flatten()
+    }
+
+    /// The version of the program may have stayed the same.
+    fn unfinished_deploy(&self) -> Option<String> {
+        let others = crate::group::operate::migrations::with_other_versions(&self.local.caller)?;
+        Some(format!("they have other versions on {others} than here; finish the deploy"))
     }
 
     fn stuck_runs(&self) -> Option<String> {

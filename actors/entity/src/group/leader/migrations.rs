@@ -90,7 +90,9 @@ impl Leader {
             )));
         }
 
-        let search = Search { version, next: Some(Blob(rows::states(entity, ""))), keys_found: 0 };
+        // No key can be older than the first version.
+        let search =
+            Search { version, next: (version > 1).then(|| Blob(rows::states(entity, ""))), keys_found: 0 };
         self.pending.write([(migrations::search_row(entity), Some(stored(&search)?.into()))].into());
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use super::Leader;
 use crate::group::node_state::NodeState;
+use crate::group::notices::Concern;
 use crate::store::disk::{GroupId, Table, parse};
 use crate::store::jobs::Queue;
 use crate::store::rows::{self, Address};
@@ -19,6 +20,8 @@ use std::time::Duration;
 const SURVEY_EVERY: Duration = Duration::from_secs(2);
 /// A larger backlog of one group is reported as this many jobs.
 const COUNTED_MAX: u64 = 100_000;
+/// So much of each entity's states is looked at for their versions.
+const SAMPLE_BYTES: usize = 16 * 1024;
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -88,6 +91,7 @@ impl Leader {
             }
             if seeks_names {
                 let _ = note_strangers(&local, group, &rows);
+                let _ = note_later_versions(&local, &rows);
             }
         };
         if self.local.node.spawner.on_pool(survey).is_ok() {
@@ -149,6 +153,22 @@ fn note_strangers(local: &NodeState, group: GroupId, rows: &Table) -> Result<(),
         strangers.remove(&group);
     } else {
         strangers.insert(group, (names, local.node.clock.moment()));
+    }
+    Ok(())
+}
+
+/// Finds out before any call fails that a program was rolled back past a migration.
+fn note_later_versions(local: &NodeState, rows: &Table) -> Result<(), StoreError> {
+    for kind in local.entities.values() {
+        let sample = rows.page(&KeyRange::prefix(&rows::states(kind.name, "")), SAMPLE_BYTES)?.rows;
+        let later = sample.iter().find(|(_, state)| crate::call::state::split(state).0 > kind.version);
+        if let Some(address) = later.and_then(|(row, _)| Address::of_row(row)) {
+            local.notice(
+                Concern::LaterVersion,
+                &address,
+                "deploy the newer program; 'entities check' lists all such keys",
+            );
+        }
     }
     Ok(())
 }

@@ -54,15 +54,23 @@ impl Migration {
     }
 }
 
+/// Names the members whose entities have other versions than those of this node.
+pub(crate) fn with_other_versions(caller: &Caller) -> Option<String> {
+    let metadata = caller.node.metadata.current();
+    let versions = placement::versions(&metadata);
+
+    let mut others = caller.members();
+    others.retain(|member| {
+        versions.get(member) != versions.get(&caller.node.id) && metadata.said(*member).is_some()
+    });
+    (!others.is_empty()).then(|| caller.names(&others))
+}
+
 pub(crate) async fn begin(caller: &Arc<Caller>, kind: &Kind) -> Result<(), EntityError> {
     caller.require_migrations()?;
 
     // A member with an earlier version could lead again, and then create keys of that version.
-    let versions = placement::versions(&caller.node.metadata.current());
-    let mut others = caller.members();
-    others.retain(|member| versions.get(member) != versions.get(&caller.node.id));
-    if !others.is_empty() {
-        let others = caller.names(&others);
+    if let Some(others) = with_other_versions(caller) {
         return Err(EntityError::Refused(format!(
             "the entities on {others} have other versions; finish the deploy first"
         )));

@@ -46,6 +46,9 @@ pub(crate) struct Arguments {
     /// Fail for warnings, too.
     #[arg(long)]
     strict: bool,
+    /// Fail for each key that is not converted yet. Use it when you delete a conversion.
+    #[arg(long)]
+    converted: bool,
     /// The maximum number of errors that are listed. All are counted.
     #[arg(long, default_value_t = 1000)]
     limit: usize,
@@ -69,7 +72,7 @@ fn selection() -> Selection {
 }
 
 pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let Arguments { from, number, strict, limit, config, set, node } = arguments;
+    let Arguments { from, number, strict, converted, limit, config, set, node } = arguments;
     let sources = Sources { file: config, environment: environment(std::env::vars_os()), overrides: set };
     let settings = Settings::load(&sources).map_err(failed)?.settings;
     let extract = match &from {
@@ -79,7 +82,7 @@ pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<
 
     // The report has each panic of the author's code, with its key.
     let kinds = locked(&KINDS).clone();
-    let mut report = Report::new(&kinds, limit);
+    let mut report = Report::new(&kinds, limit, converted);
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {

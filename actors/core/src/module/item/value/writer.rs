@@ -1,7 +1,8 @@
 //! Writes a value as MessagePack.
 //!
 //! [`Style::Named`] gives the bytes of `rmp_serde::to_vec_named`, which earlier releases have written. That library is
-//! not used, because it writes different values alike without saying so: `None` and `Some(None)`, or -1 and `u128::MAX`.
+//! not used, because it writes different values alike without saying so: `None` and `Some(None)`, or -1 and
+//! `u128::MAX`.
 
 use super::notes::{self, Wide};
 use super::tokens::{EXTENSION_STRUCT, NAMED_PREFIX, SOME_EXTENSION, Token, take_token};

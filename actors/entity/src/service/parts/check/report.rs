@@ -46,13 +46,14 @@ pub(super) struct Report {
     errors: Vec<Finding>,
     error_count: u64,
     errors_max: usize,
+    requires_converted: bool,
     /// By the entity and the detail.
     warnings: BTreeMap<(String, String), Finding>,
     warning_count: u64,
 }
 
 impl Report {
-    pub(super) fn new(kinds: &Kinds, errors_max: usize) -> Self {
+    pub(super) fn new(kinds: &Kinds, errors_max: usize, requires_converted: bool) -> Self {
         let versions = kinds.values().map(|kind| {
             (kind.name, Versions { entity: kind.present_name, version: kind.version, outdated_keys: 0 })
         });
@@ -62,6 +63,7 @@ impl Report {
             errors: Vec::new(),
             error_count: 0,
             errors_max,
+            requires_converted,
             warnings: BTreeMap::new(),
             warning_count: 0,
         }
@@ -108,6 +110,13 @@ impl Report {
     pub(super) fn count_outdated(&mut self, address: &Address) {
         if let Some(versions) = self.versions.get_mut(address.entity()) {
             versions.outdated_keys += 1;
+        }
+        if self.requires_converted {
+            self.error(
+                address,
+                "state or element",
+                "it is not converted yet; run 'entities migrate'".to_owned(),
+            );
         }
     }
 

@@ -6,6 +6,7 @@ use super::report::Report;
 use super::{Keys, Kinds, failed};
 use crate::call::collection::{Handle, Untyped};
 use crate::call::method::Kind;
+use crate::call::state::difference::Difference;
 use crate::call::{inspect, migration, state};
 use crate::store::disk::parse;
 use crate::store::jobs::StoredJob;
@@ -55,6 +56,16 @@ impl<'a> States<'a> {
             report.error(&address, "state", why);
             return Ok(true);
         };
+        let (version, _) = state::split(&state);
+        if version > kind.version {
+            let advice = "to go back, give the old code a higher version, and a conversion";
+            report.error(
+                &address,
+                "state",
+                format!("it has version {version}, and this program {}; {advice}", kind.version),
+            );
+            return Ok(true);
+        }
         if kind.version > 1 && migration::is_outdated(&state, kind.version) {
             report.count_outdated(&address);
         }
@@ -106,15 +117,30 @@ impl<'a> States<'a> {
     ) -> Result<(), CliError> {
         let address = &key.address;
         let access = key.access();
-        let mut read_elements = Ok(());
+        let mut read_elements = Ok(None);
         let mut show = |collections: &[Untyped]| {
             read_elements = self.check_elements(key, collections, unloaded.as_ref(), report)
         };
         let examine = || (kind.examine)(&key.state, &access, &mut show).map_err(|error| error.to_string());
 
-        let (examined, ignored) = with_ignored_fields(|| guarded(examine));
+        let (examined, mut ignored) = with_ignored_fields(|| guarded(examine));
+        let of_elements = read_elements?;
         match access.take_failure().map_or(examined, |failure| Err(failure.to_string())) {
-            Ok(()) => report.warn_of_ignored(address, "state or element", ignored),
+            Ok(of_state) => {
+                let place = "state or element";
+                for difference in of_state.into_iter().chain(of_elements) {
+                    match difference {
+                        Difference::Dropped(field) if ignored.contains(&field) => {}
+                        Difference::Dropped(field) => ignored.push(field),
+                        Difference::Changed(field) => report.warn(
+                            address,
+                            place,
+                            format!("the field {field:?} would be written back with another value"),
+                        ),
+                    }
+                }
+                report.warn_of_ignored(address, place, ignored);
+            }
             Err(why) => report.error(address, "state", why),
         }
 
@@ -125,20 +151,25 @@ impl<'a> States<'a> {
             let why = "its index terms, conversion and runs were checked with only the first 256 MiB of its elements";
             report.warn(address, "state", why.to_owned());
         }
-        read_elements
+        Ok(())
     }
 
+    /// Returns the first thing that a readable element would lose.
     fn check_elements(
         &self,
         key: &StoredKey,
         collections: &[Untyped],
         unloaded: Option<&Bytes>,
         report: &mut Report,
-    ) -> Result<(), CliError> {
+    ) -> Result<Option<Difference>, CliError> {
+        let first_lost = OnceCell::new();
         let fields = OnceCell::new();
         let mut check = |collection: &Untyped, name: &[u8], stored: &[u8]| {
             report.checked.elements += 1;
-            if let Err(why) = collection.check(name, stored) {
+            let checked = collection.check(name, stored);
+            if let Ok(Some(lost)) = checked {
+                first_lost.get_or_init(|| lost);
+            } else if let Err(why) = checked {
                 let fields = fields.get_or_init(|| inspect::collections(&state::shown(&key.state), ""));
                 let field = fields.iter().find(|(_, handle)| handle.id == collection.handle().id);
                 report.error(
@@ -156,7 +187,7 @@ impl<'a> States<'a> {
         }
 
         // The rest is read once more, and not kept.
-        let Some(first) = unloaded else { return Ok(()) };
+        let Some(first) = unloaded else { return Ok(first_lost.into_inner()) };
         let prefix = key.address.rows_of(ELEMENT);
         let mut rest = Keys::of(self.rows.extract);
         while let Some((row, stored)) = rest.take(&prefix, false)? {
@@ -165,7 +196,7 @@ impl<'a> States<'a> {
                 check(collection, name, &stored);
             }
         }
-        Ok(())
+        Ok(first_lost.into_inner())
     }
 
     fn check_runs(
