@@ -18,6 +18,9 @@ const FURTHER_PATHS = `/admin/ui /admin/ui/dashboard.js /stats /mapred /riak /ri
   /types/{}/buckets/{}/keys/{} /types/{}/buckets/{}/datatypes/{} /search/index /search/index/{} /search/schema/{} /search/query/{}
   /solr/{}/select /solr/{}/update /solr/{}/update/extract /solr/{}/get /solr/{}/schema /solr/admin/collections /`.split(/\s+/);
 
+/** The ledger also describes entities that it does not host. Their paths are missing files. */
+const NOT_HOSTED = /^\/(accounts|wallets|lists|notes|echoes|entity|trips|orders|stock|cells|seats|shows|tills)/;
+
 async function tryAllRoutes(node, admin, further, open) {
   const described = Object.keys((await node.ask("GET", "/openapi.json", admin)).json().paths);
   const paths = new Set([...described, ...further].map((path) => path.replace(/\{.*?\}/g, "ann")));
@@ -29,8 +32,7 @@ async function tryAllRoutes(node, admin, further, open) {
       const answers = await Promise.all(logins.map((login) => node.ask(method, path.replace(/large$/, "large?bytes=1"), login, body)));
       const expected = /^\/(ping|health|admin\/ui)/.test(path) ? ANYBODY : open[`${method.replace("HEAD", "GET")} ${path}`];
 
-      // The ledger also describes entities that it does not host. Their paths are missing files.
-      if (open["GET /"] && /^\/(accounts|wallets|lists|notes|echoes|entity|trips|orders|stock)/.test(path) && answers.every(({ status }) => status === 404)) continue;
+      if (open["GET /"] && NOT_HOSTED.test(path) && answers.every(({ status }) => status === 404)) continue;
       assert.equal(answers.map(({ status }) => outcome(status)).join(" "), expected ?? CLOSED, `${method} ${path}`);
     }
   }
