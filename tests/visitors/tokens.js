@@ -73,7 +73,10 @@ test("keys rotate under load", async () => {
 
   // Made-up keys must not make a node flood the provider.
   const before = provider.keyRequests;
-  const unknown = await Promise.all(Array.from({ length: 200 }, (_, kid) => status(nodes[0], token("ann", {}, { kid: `x${kid}` }))));
+  const madeUp = Array.from({ length: 200 }, (_, kid) => token("ann", {}, { kid: `x${kid}` }));
+  const unknown = [];
+  // The provider runs in this process, so 200 TLS handshakes at once could delay it beyond the node's deadlines.
+  while (madeUp.length > 0) unknown.push(...(await Promise.all(madeUp.splice(0, 20).map((login) => status(nodes[0], login)))));
   assert.deepEqual([new Set(unknown), provider.keyRequests - before < 100], [new Set([401]), true]);
 
   provider.keys.pop();
