@@ -46,7 +46,7 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let own = kind_named(&entity)?.version;
     if let Some(version) = version.filter(|version| *version != own) {
         return Err(format!(
-            "its state has version {version}, and this program {own}; if it still fits, remove that field"
+            "its state has version {version}, and this program {own}; export it again with this program"
         ));
     }
 
