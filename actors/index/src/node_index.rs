@@ -274,6 +274,11 @@ impl NodeIndex {
 
     /// Lets searches use the parts that merges have made. Until then the old ones keep their disk space and memory.
     fn follow_merges(&self) -> Result<(), IndexError> {
+        // The list of parts is stored with all slots, and takes too long to parse for every commit without changes.
+        if self.files.as_ref().is_some_and(|files| !files.take_changed()) {
+            return Ok(());
+        }
+
         let searcher = self.reader.searcher();
         let (searched, stored) = (searcher.generation().segments(), self.index.searchable_segment_ids()?);
         if stored.len() != searched.len() || !stored.iter().all(|segment| searched.contains_key(segment)) {
@@ -362,6 +367,29 @@ mod tests {
     use super::*;
     use ringwork_search::schema::DEFAULT_XML;
     use tantivy::Directory;
+
+    #[test]
+    fn the_list_of_parts_is_read_only_after_the_writer_has_changed_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let (index, notes) = NodeIndex::open(Some(directory.path()), DEFAULT_XML).unwrap();
+        for id in ["a", "b"] {
+            index.put(id, Partition(0), &["{}"]).unwrap();
+            index.commit(&notes).unwrap();
+        }
+        let searched_parts = || {
+            index.commit(&notes).unwrap();
+            index.reader.searcher().segment_readers().len()
+        };
+        assert_eq!(searched_parts(), 2);
+
+        let parts = index.index.searchable_segment_ids().unwrap();
+        let merge = index.writer(&mut index.writing()).unwrap().merge(&parts);
+        merge.wait().unwrap();
+        assert_eq!(searched_parts(), 1);
+
+        std::fs::remove_file(directory.path().join("meta.json")).unwrap();
+        assert_eq!(searched_parts(), 1);
+    }
 
     #[test]
     fn a_merge_cannot_write_after_the_index_is_dropped() {

@@ -8,6 +8,7 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use tantivy::directory::error::{DeleteError, LockError, OpenDirectoryError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
@@ -24,17 +25,28 @@ pub(crate) struct WriterFiles {
     directory: PathBuf,
     files: MmapDirectory,
     is_open: Arc<RwLock<bool>>,
+    is_changed: Arc<AtomicBool>,
 }
 
 impl WriterFiles {
     pub(crate) fn open(directory: &Path) -> Result<Self, OpenDirectoryError> {
-        let is_open = Arc::new(RwLock::new(true));
-        Ok(Self { directory: directory.to_owned(), files: MmapDirectory::open(directory)?, is_open })
+        let (is_open, is_changed) = (Arc::new(RwLock::new(true)), Arc::default());
+        Ok(Self {
+            directory: directory.to_owned(),
+            files: MmapDirectory::open(directory)?,
+            is_open,
+            is_changed,
+        })
     }
 
     /// When this returns, no clone creates or deletes a file any more.
     pub(crate) fn close(&self) {
         *self.is_open.write().unwrap_or_else(PoisonError::into_inner) = false;
+    }
+
+    /// Whether the list of the index's parts may have changed since the last call.
+    pub(crate) fn take_changed(&self) -> bool {
+        self.is_changed.swap(false, Ordering::AcqRel)
     }
 
     /// Keeps the files open for one change of the directory.
@@ -76,7 +88,9 @@ impl Directory for WriterFiles {
 
     fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let _open = self.changing()?;
-        self.files.atomic_write(path, data)
+        self.files.atomic_write(path, data)?;
+        self.is_changed.store(true, Ordering::Release);
+        Ok(())
     }
 
     fn sync_directory(&self) -> io::Result<()> {

@@ -2,6 +2,7 @@
 //! applies changes, reads documents that an index lacks, and commits. Changes are confirmed to the vnodes only after
 //! the commit, so none are missed if the node is killed.
 
+use super::attempt::thread_cpu_time;
 use super::{Indexes, OpenIndex, Version, version};
 use crate::sources::{Entry, Source, Wanted};
 use futures_util::future::join_all;
@@ -16,7 +17,7 @@ use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_index::NodeIndex;
 use ringwork_index::node_index::{IndexError, Notes};
-use ringwork_platform::time::Moment;
+use ringwork_platform::time::{Clock, Moment};
 use ringwork_search::placement::feeding;
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const CHANGES_MAX: usize = 1000;
 /// The time per round for reading missing documents, and likewise for applying changes.
 const READ_FOR: Duration = Duration::from_millis(400);
+/// Reading goes on until it has had this much CPU time. On a busy machine the thread mostly waits for the processor, and
+/// would spend its small share on a commit after every few documents.
+const READ_CPU_TIME_MIN: Duration = Duration::from_millis(40);
+/// The limit for reading that mostly waits. Changes are not found until it ends.
+const READ_FOR_MAX: Duration = Duration::from_secs(3);
 /// The size at which a page of documents ends.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// An index releases its threads and its memory after this time without changes.
@@ -351,10 +357,10 @@ impl<S: Source> Follower<S> {
 
     /// Applies pending changes to the indexes. Returns whether more remain.
     async fn take_changes(&mut self, size: RingSize) -> Result<bool, IndexError> {
-        let (mut more, begun) = (false, self.core.clock.moment());
+        let (mut more, is_over) = (false, time_for_reading(self.core.clock.clone()));
         let mut left = std::mem::take(&mut self.changed);
         while !left.is_empty() {
-            if self.core.clock.moment().saturating_sub(begun) > READ_FOR {
+            if is_over() {
                 self.changed.extend(left);
                 return Ok(true);
             }
@@ -408,9 +414,9 @@ impl<S: Source> Follower<S> {
             .collect()
     }
 
-    /// Reads documents that an index lacks, for about [`READ_FOR`] at most.
+    /// Reads documents that an index lacks, until the [`time_for_reading`] is over.
     async fn read_missing(&mut self, size: RingSize) -> Result<(), IndexError> {
-        let begun = self.core.clock.moment();
+        let is_over = time_for_reading(self.core.clock.clone());
         while let Some((partition, after)) = self.reading.pop_first() {
             let Some(state) = self.feeds.get(&partition).copied() else { continue };
             let lacking: BTreeMap<Version, Arc<NodeIndex>> = {
@@ -462,7 +468,7 @@ impl<S: Source> Follower<S> {
                     }
                 }),
             }
-            if self.core.clock.moment().saturating_sub(begun) > READ_FOR {
+            if is_over() {
                 break;
             }
         }
@@ -539,6 +545,15 @@ impl<S: Source> Follower<S> {
                 open.partitions.clone_from(fed);
             }
         });
+    }
+}
+
+/// Begins a round's time for reading on this thread, and returns the check whether it is over.
+fn time_for_reading(clock: Clock) -> impl Fn() -> bool {
+    let (begun, cpu_ends) = (clock.moment(), thread_cpu_time() + READ_CPU_TIME_MIN);
+    move || {
+        let passed = clock.moment().saturating_sub(begun);
+        passed > READ_FOR_MAX || passed > READ_FOR && thread_cpu_time() >= cpu_ends
     }
 }
 

@@ -18,6 +18,7 @@ thread_local! {
 /// Puts every message into the index `all`. The first one takes longer than a round may read.
 struct Slow {
     delay: Duration,
+    cpu_time: Duration,
 }
 
 impl Source for Slow {
@@ -28,9 +29,12 @@ impl Source for Slow {
         INDEXES.get().iter().map(|name| ((*name).to_owned(), wanted())).collect()
     }
 
-    #[allow(clippy::disallowed_methods)] // stands for the work on a large page
+    #[allow(clippy::disallowed_methods)] // stands for waiting for the processor
     fn entry(&mut self, _: &Metadata, _: &[u8], item: Option<ChatItem>, _: u64) -> Option<Entry> {
         std::thread::sleep(std::mem::take(&mut self.delay));
+        let until = thread_cpu_time() + std::mem::take(&mut self.cpu_time);
+        while thread_cpu_time() < until {}
+
         let ChatItem::Message { user, id, .. } = item? else { return None };
         let texts = vec![format!(r#"{{"id": "{id}"}}"#)];
         Some(Entry {
@@ -63,7 +67,7 @@ async fn interrupted(indexes: &'static [&'static str]) -> (Node, Follower<Slow>,
     send(&calls, 1000).await;
 
     INDEXES.set(indexes);
-    let source = Slow { delay: READ_FOR + GATHER };
+    let source = Slow { delay: READ_FOR + GATHER, cpu_time: READ_CPU_TIME_MIN };
     let mut follower = Follower::new(source, calls, Arc::new(Indexes::new(None)), mpsc::channel(1).1);
     for _ in 0..100 {
         follower.round().await.unwrap();
@@ -116,6 +120,27 @@ async fn a_vnode_that_was_unavailable_for_a_round_is_read_again() {
     follower.withdraw(node.core().ring.load().size()).unwrap();
     follower.commit().unwrap();
     assert_eq!(finish(node, follower).await, MESSAGES);
+}
+
+#[actix_rt::test]
+async fn waiting_for_the_processor_does_not_end_the_reading() {
+    let (node, mut follower, partition) = interrupted(&["all"]).await;
+    follower.reading = BTreeMap::from([(partition, None)]);
+    follower.source.delay = READ_FOR + GATHER;
+
+    let size = node.core().ring.load().size();
+    follower.read_missing(size).await.unwrap();
+    assert!(follower.source.delay.is_zero() && follower.reading.is_empty());
+    assert_eq!(finish(node, follower).await, MESSAGES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_that_only_waits_ends_too() {
+    let is_over = time_for_reading(Clock::system());
+    tokio::time::advance(READ_FOR_MAX - GATHER).await;
+    assert!(!is_over());
+    tokio::time::advance(2 * GATHER).await;
+    assert!(is_over());
 }
 
 #[actix_rt::test]
