@@ -377,6 +377,47 @@ fn the_documents_of_a_deleted_index_go_also_after_a_crash() {
 }
 
 #[test]
+fn the_refusal_of_a_compressed_body_names_the_compression() {
+    with_shop(|node| {
+        let ask = |target: &str, encoding: &str, body: &[u8]| {
+            let head = format!(
+                "{target} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\ncontent-encoding: {encoding}\r\n\
+                 content-type: application/json; charset=latin1\r\ncontent-length: {}\r\n\r\n",
+                node.address,
+                body.len()
+            );
+            let mut stream = std::net::TcpStream::connect(node.address).unwrap();
+            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+            std::io::read_to_string(stream).unwrap()
+        };
+
+        assert_eq!(node.ask("PUT", "/buckets/b/props", r#"{"props": {"allow_mult": true}}"#).status, 204);
+        for target in [
+            "POST /solr/shop/update",
+            "POST /solr/shop/update/csv",
+            "POST /solr/shop/update/extract?literal.id=5",
+            "POST /solr/shop/select",
+            "POST /solr/shop/schema",
+            "PUT /search/schema/other",
+            "POST /buckets/b/counters/c",
+        ] {
+            for (encoding, body) in [("gzip", b"\x1f\x8b\x08"), ("deflate", b"\x78\x9c\x03")] {
+                let answer = ask(target, encoding, body);
+                assert!(answer.starts_with("HTTP/1.1 400"), "{target}: {answer}");
+                assert!(answer.contains(&format!("compressed ({encoding})")), "{target}: {answer}");
+            }
+        }
+
+        // The header alone is no reason to refuse a body.
+        for (encoding, body) in [("gzip", b"[{\"id\": \"u\"}]"), ("latin1", b"[{\"id\": \"\xfc\"}]")] {
+            let answer = ask("POST /solr/shop/update", encoding, body);
+            assert!(answer.starts_with("HTTP/1.1 200"), "{encoding}: {answer}");
+        }
+    });
+}
+
+#[test]
 fn solr_routes_speak_http2() {
     with_shop(|node| {
         let body = |path: &str| {

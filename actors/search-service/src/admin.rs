@@ -262,6 +262,7 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
         input::same_origin(&request)?;
         let name = name_of(&request)?;
         let body = input::body(&request, payload, UPLOAD_BYTES_MAX, search.app.request_timeout).await?;
+        input::uncompressed(&request, &body)?;
         search.put_schema(&Caller::of(&search.app, &request), name, &body).await
     };
 

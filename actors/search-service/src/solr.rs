@@ -214,6 +214,7 @@ async fn add_body(
     parameters: &mut Parameters,
 ) -> Result<(), Problem> {
     let body = input::body(request, payload, FORM_BYTES_MAX, node.app.request_timeout).await?;
+    input::uncompressed(request, &body)?;
     let text = std::str::from_utf8(input::without_bom(&body)).map_err(|_| bad("the body is not UTF-8"))?;
     let announced = input::header(request, "content-type")?.unwrap_or_default().to_ascii_lowercase();
     match text.trim() {

@@ -24,6 +24,9 @@ const SMALL_BODY_BYTES: usize = 64 * 1024;
 /// The minimum transfer rate from which the extra time for larger bodies is computed.
 const BODY_BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
 
+/// The values of `Content-Encoding` that name a compression.
+const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress"];
+
 /// The quorum parameters that every route of a service takes.
 pub const QUORUM_PARAMETERS: [&str; 9] =
     ["n_val", "r", "w", "dw", "pr", "pw", "node_confirms", "sloppy", "timeout"];
@@ -279,20 +282,38 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-/// Returns an explanation if a JSON body is compressed or not UTF-8.
-pub fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<String> {
-    let said = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let packed = match bytes {
+/// The compression that a body begins with, or else the encoding that its request names.
+fn compression<'a>(request: &'a HttpRequest, bytes: &[u8]) -> Option<&'a str> {
+    match bytes {
         [0x1f, 0x8b, ..] => Some("gzip"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("zstd"),
-        _ => Some(said(CONTENT_ENCODING))
-            .filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case("identity")),
-    };
-    if let Some(packed) = packed {
-        return Some(format!(
-            "the body is compressed ({}), which is not supported: send it uncompressed",
-            quoted(packed)
-        ));
+        _ => {
+            let said = request.headers().get(CONTENT_ENCODING)?.to_str().ok();
+            said.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case("identity"))
+        }
+    }
+}
+
+fn compressed(name: &str) -> String {
+    format!("the body is compressed ({}), which is not supported: send it uncompressed", quoted(name))
+}
+
+/// Refuses a compressed body of any format. A `Content-Encoding` that names a charset, or comes with plain text, is
+/// ignored.
+pub fn uncompressed(request: &HttpRequest, bytes: &[u8]) -> Result<(), Problem> {
+    let is_known = |name: &str| COMPRESSIONS.iter().any(|known| name.trim().eq_ignore_ascii_case(known));
+    match compression(request, bytes) {
+        Some(names) if names.split(',').any(is_known) && std::str::from_utf8(bytes).is_err() => {
+            Err(Problem::bad_request("bad-body", compressed(names)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns an explanation if a JSON body is compressed or not UTF-8.
+pub fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<String> {
+    if let Some(name) = compression(request, bytes) {
+        return Some(compressed(name));
     }
     // Text in UTF-16 begins with its mark, or with a letter of which one byte is 0.
     let is_wide = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..]);

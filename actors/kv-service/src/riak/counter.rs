@@ -8,6 +8,7 @@ use super::path::Bucket;
 use crate::store::KvFailure;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
+use ringwork_http::front::input;
 use ringwork_kv::counter::CountRefusal;
 use ringwork_kv::{Conflicts, Counter, OperationKey};
 
@@ -53,6 +54,7 @@ pub(super) async fn add(
 
     let return_value = asked.parameters.is("returnvalue")?;
     let (body, _) = riak.body(request, payload, NUMBER_BYTES_MAX).await?;
+    input::uncompressed(request, &body)?;
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());
     let amount = amount
         .ok_or_else(|| Fault::bad_request("the body must be a 64-bit whole number, such as 5 or -1"))?;

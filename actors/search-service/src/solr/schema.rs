@@ -43,6 +43,7 @@ pub(super) async fn answer(
     }
     input::same_origin(request)?;
     let body = input::body(request, payload, FORM_BYTES_MAX, asking.within).await?;
+    input::uncompressed(request, &body)?;
     let text = std::str::from_utf8(input::without_bom(&body)).map_err(|_| bad("the body is not UTF-8"))?;
 
     let commands = update::commands_of(text).map_err(bad)?.into_iter();

@@ -217,6 +217,7 @@ fn recognised(
     bytes: Bytes,
     parameters: &mut Parameters,
 ) -> Result<(Bytes, Syntax), Problem> {
+    input::uncompressed(request, &bytes)?;
     let announced = input::header(request, "content-type")?.unwrap_or_default().to_ascii_lowercase();
     if announced.contains("javabin") {
         return Ok((bytes, Syntax::Javabin));

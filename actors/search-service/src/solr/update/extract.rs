@@ -34,6 +34,11 @@ impl Upload {
         bytes: Bytes,
         parameters: &mut Parameters,
     ) -> Result<Self, Problem> {
+        // Without the header, a compressed body is a file of an unsupported type.
+        if request.headers().contains_key("content-encoding") {
+            input::uncompressed(request, &bytes)?;
+        }
+
         let no_file = || bad("send one file: as the body, or as the part of a form that has a file name");
         let content_type = input::header(request, "content-type")?.unwrap_or_default().to_owned();
         if !content_type.to_ascii_lowercase().starts_with("multipart/") {
