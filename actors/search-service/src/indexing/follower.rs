@@ -43,8 +43,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const CHANGES_MAX: usize = 1000;
 /// The time per round for reading missing documents, and likewise for applying changes.
 const READ_FOR: Duration = Duration::from_millis(400);
-/// Reading goes on until it has had this much CPU time. On a busy machine the thread mostly waits for the processor, and
-/// would spend its small share on a commit after every few documents.
+/// Reading goes on until it has had this much CPU time. On a busy machine the thread mostly waits for the processor,
+/// and would spend its small share on a commit after every few documents.
 const READ_CPU_TIME_MIN: Duration = Duration::from_millis(40);
 /// The limit for reading that mostly waits. Changes are not found until it ends.
 const READ_FOR_MAX: Duration = Duration::from_secs(3);
