@@ -52,6 +52,8 @@ struct Entry {
     bytes: Range<usize>,
     /// `None` for an item of another replica.
     key: Option<Key>,
+    /// Empty for a link.
+    routing_key: Vec<u8>,
 }
 
 pub(super) struct Batch<'a> {
@@ -88,13 +90,14 @@ impl<'a> Batch<'a> {
 
             let start = self.body.len();
             match self.add_item(source, &key.0, &mut scratch) {
-                Ok(()) if self.body.len() == start => self.unmark(source, key),
-                Ok(()) => {
+                Ok(_) if self.body.len() == start => self.unmark(source, key),
+                Ok(routing_key) => {
                     self.note_source(source);
                     self.entries.push(Entry {
                         group: source.group,
                         bytes: start..self.body.len(),
                         key: Some(key),
+                        routing_key,
                     });
                 }
                 Err(why) => {
@@ -117,7 +120,7 @@ impl<'a> Batch<'a> {
         debug_assert!(!self.sender.is_stream(), "the versions of a stream come from one replica");
         let start = self.body.len();
         rows::put(&mut self.body, &[], item);
-        self.entries.push(Entry { group, bytes: start..self.body.len(), key: None });
+        self.entries.push(Entry { group, bytes: start..self.body.len(), key: None, routing_key: Vec::new() });
         if self.is_full() { self.flush().await.map_err(Failure::Link) } else { Ok(()) }
     }
 
@@ -126,8 +129,9 @@ impl<'a> Batch<'a> {
             || self.body.len() >= self.bytes_max
     }
 
-    /// A key has no item if that has expired, or if another item hides it.
-    fn add_item(&mut self, source: &Source, key: &[u8], encoded: &mut Vec<u8>) -> Result<(), String> {
+    /// A key has no item if that has expired, or if another item hides it. Returns the routing key for a stream.
+    fn add_item(&mut self, source: &Source, key: &[u8], encoded: &mut Vec<u8>) -> Result<Vec<u8>, String> {
+        let mut routing_key = Vec::new();
         self.sender.service.fold(&source.items, &KeyRange::only(key), &mut |item| {
             if planted(Mutant::SkipDeletions) && item.is_deletion() {
                 return Ok(Flow::Break(()));
@@ -135,11 +139,15 @@ impl<'a> Batch<'a> {
 
             item.encode(encoded)?;
             match &mut *self.sender.render.borrow_mut() {
-                Some(render) => render(key, encoded, &source.version, &mut self.body)?,
+                Some(render) => {
+                    routing_key = item.routing_key().to_vec();
+                    render(key, encoded, &source.version, &mut self.body)?;
+                }
                 None => rows::put(&mut self.body, &[], encoded),
             }
             Ok(Flow::Break(()))
-        })
+        })?;
+        Ok(routing_key)
     }
 
     fn note_source(&mut self, source: &Source) {
@@ -263,6 +271,17 @@ impl<'a> Batch<'a> {
 
         let is_quick = sender.node().clock.moment() < begun + sender.peer.within(bytes) / 4;
         sender.peer.limit.update(|limit| limit.after_success(bytes, is_quick));
+
+        if sender.is_stream() {
+            let routing_keys = entries.iter().map(|entry| entry.routing_key.as_slice()).collect();
+            let failed = sender.mark_successors(routing_keys).await;
+            for (place, why) in failed {
+                self.refuse(
+                    &mut entries[place],
+                    &format!("the item that replaces it cannot be sent: {why}"),
+                )?;
+            }
+        }
 
         let mut items = 0;
         for entry in entries {

@@ -8,6 +8,7 @@
 //! | | `batch_limit`, `refused` | how large a request may be, and the items that wait because they were refused |
 //! | | `contact` | asks the target whether it still has everything, and tells it how complete it is |
 //! | | `stream` | the versions of lines, and what is sent again when a definition changes |
+//! | | `successors` | sends an item again after the deletion of an earlier one with its name |
 //! | | `job_data` | finds the data of jobs that only other replicas have |
 //! | | `peer` | requests to the target: URLs, deadlines, bandwidth |
 //! | | `progress`, `collector`, `status` | how far this node and the cluster have got |
@@ -42,6 +43,7 @@ mod sender;
 mod sources;
 pub mod status;
 mod stream;
+mod successors;
 mod supervisor;
 
 pub use administration::LinkKind;
@@ -55,6 +57,7 @@ pub use progress::Goal;
 pub use receiver::Incoming;
 #[doc(hidden)]
 pub use recovery::may_delete_all;
+pub use successors::Successor;
 
 use bytes::Bytes;
 use notes::Notes;
@@ -120,6 +123,12 @@ pub trait LinkHost: Send + Sync {
     /// The prefixes of keys whose lines in a stream depend on definitions, each with a text that changes with them.
     fn renderings(&self, _module: &str, _metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
         BTreeMap::new()
+    }
+
+    /// The item whose lines in a stream now have the name of the one with this routing key, if that is another one.
+    #[doc(hidden)]
+    fn successor(&self, _module: &str, _metadata: &Metadata, _routing_key: &[u8]) -> Option<Successor> {
+        None
     }
 
     /// Names an encoded item for the operator.

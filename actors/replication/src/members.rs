@@ -4,6 +4,7 @@ use super::Replication;
 use super::job_data::DataPage;
 use super::progress::Goal;
 use super::replicas::ReplicaRequest;
+use super::successors::KeysByGroup;
 use futures_util::future::join_all;
 use ringwork_cluster::context::receipts::Receipt;
 use ringwork_cluster::partition::items::read_partition;
@@ -75,6 +76,12 @@ pub(super) enum Question {
         module: String,
         prefix: Blob,
     },
+    /// Marks keys for a stream. It needs the feature `cluster-record`, which came with the same release.
+    SendAgain {
+        module: String,
+        feed: FeedId,
+        keys: KeysByGroup,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -107,6 +114,9 @@ impl Replication {
             }
             Question::Obeys { module, owner } => {
                 return self.check_obeys(&module, owner).map(|()| Blob::default());
+            }
+            Question::SendAgain { module, feed, keys } => {
+                return self.send_again(&module, feed, keys).await.map(|()| Blob::default());
             }
             Question::Replicas(request) => codec::encode(&self.serve_replicas(request, false).await?.0),
             Question::ReplicasWithReceipt(request) => {

@@ -36,6 +36,8 @@ pub(super) struct GroupProgress {
     /// What that comparison has found.
     pub(super) differences: u64,
     pub(super) is_copying: bool,
+    /// How often keys were marked without a write. That voids the milestones that were taken before.
+    pub(super) setbacks: u64,
 }
 
 /// The work of one sender since the node's start.

@@ -27,7 +27,7 @@ const SCANNED_ITEMS_MAX: usize = 8 * ROWS_MAX;
 const SCANNED_BYTES_MAX: usize = 8 << 20;
 /// A group that was refused first tries this many keys, which saves bandwidth during a long outage.
 const RETRIED_KEYS_MAX: usize = 16;
-const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// What is left to do for a group once its data is confirmed.
 struct Remainder {

@@ -117,6 +117,7 @@ impl Drop for Group {
 pub(super) struct Milestone {
     through_ms: u64,
     repaired_for: Ticket,
+    setbacks: u64,
 }
 
 pub(super) struct Sender {
@@ -402,7 +403,8 @@ impl Sender {
             && self.service.is_complete(partition)
             && node.repair.settings().compares();
         let repaired_for = repaired.unwrap_or(0).min(self.contact.borrow().checked_for);
-        has_all.then_some(Milestone { through_ms, repaired_for })
+        let setbacks = self.progress(|feed| feed.groups.get(&group.name.group).map_or(0, |its| its.setbacks));
+        has_all.then_some(Milestone { through_ms, repaired_for, setbacks })
     }
 
     /// Whether the feed of a group is of the data that the node serves.
@@ -426,7 +428,7 @@ impl Sender {
                 known.differences = group.differences;
             }
             known.is_copying = is_copying;
-            if let Some(milestone) = milestone {
+            if let Some(milestone) = milestone.filter(|milestone| milestone.setbacks == known.setbacks) {
                 known.through_ms = milestone.through_ms;
                 known.sent_for = known.sent_for.max(milestone.repaired_for);
             }

@@ -2,11 +2,12 @@
 
 use actix_web::web::Bytes;
 use awc::http::Method;
+use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::recovery;
 use ringwork_core::module::vnode::Item;
-use ringwork_replication::Replacement;
+use ringwork_replication::{Replacement, Successor};
 use ringwork_search::directory::{self, IndexEntry};
 use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
 use ringwork_search::document::{Fields, VERSION, id_of};
@@ -31,7 +32,11 @@ declare!(
 );
 declare!(Portable::new("search", exporter, request).with_deletions(deletion).with_long_numbers_as_text());
 declare!(
-    Linkable::new("search").without(directory::DELETED).replaced_by(replacement).with_renderings(unique_keys)
+    Linkable::new("search")
+        .without(directory::DELETED)
+        .replaced_by(replacement)
+        .with_renderings(unique_keys)
+        .with_successors(successor)
 );
 
 /// An index that was created anew has other documents.
@@ -55,6 +60,15 @@ fn unique_keys(metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
         (key(&name, entry.incarnation, "").into(), format!("{unique_key:?}"))
     };
     directory::indexes(metadata).into_iter().map(rendering).collect()
+}
+
+/// The document with the same id in the present index, if this one is of another index of that name.
+fn successor(metadata: &Metadata, routing_key: &[u8]) -> Option<Successor> {
+    let (index, incarnation, id) = parts(str::from_utf8(routing_key).ok()?)?;
+    let present = directory::index(metadata, index).ok().filter(|entry| entry.incarnation != incarnation)?;
+    // Only the keys of this record matter.
+    let record = Record::<StoredDocument>::removal((key(index, present.incarnation, id), ()), HybridTime(0));
+    Some(Successor { key: Item::key(&record), routing_key: record.routing_key().to_vec() })
 }
 
 fn schema(metadata: &Metadata, name: &str) -> Option<Schema> {

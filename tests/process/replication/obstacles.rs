@@ -2,13 +2,16 @@
 
 use super::receiver::{Receiver, export, serve};
 use super::{refused, run, two_nodes};
+use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::node::RunningNode;
 use ringwork_test_support::wait::wait_until;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 fn put(node: &RunningNode, key: impl std::fmt::Display, value: &str) {
     assert_eq!(node.ask("PUT", &format!("/buckets/b/keys/{key}"), value).status, 204);
@@ -127,6 +130,49 @@ fn a_stream_follows_definitions() {
     assert_eq!(lines_after(&east, "replication copy-definitions west"), 2);
     assert_eq!(lines_after(&west, "search index delete books"), 0);
     assert_eq!(lines_after(&east, "replication copy-definitions west"), 2);
+}
+
+#[test]
+fn documents_outlast_the_deletions_of_an_earlier_index() {
+    let cluster = Cluster::start(3, &["cluster.ring_size=9", "http.workers=1"]);
+    let node = cluster.node(0);
+    let fill = |ids: Range<u32>| {
+        run(node, "search index create books");
+        let documents = Value::from_iter(ids.map(|id| json!({"id": id.to_string()})));
+        assert_eq!(node.ask("POST", "/solr/books/update", &documents.to_string()).status, 200);
+    };
+    fill(0..20);
+
+    let ids = Arc::new(Mutex::new(BTreeSet::<u32>::new()));
+    let takes_deletions = Arc::new(AtomicBool::new(false));
+    let (table, takes) = (ids.clone(), takes_deletions.clone());
+    let receiver = Receiver::of(node, move |body| {
+        if body.contains("deleted") && !takes.load(Ordering::Relaxed) {
+            return Some((422, Vec::new()));
+        }
+        let mut table = table.lock().unwrap();
+        let id_in = |fields: &Value| fields["id"].as_str().unwrap().parse::<u32>().unwrap();
+        for line in body.lines().map(|line| line.parse::<Value>().unwrap()) {
+            match line.get("document") {
+                Some(document) => table.insert(id_in(document)),
+                None => table.remove(&id_in(&line)),
+            };
+        }
+        None
+    });
+    run(node, "replication wait copy");
+
+    run(node, "search index delete books");
+    fill(10..30);
+    wait_until("the new documents overtake the deletions", || receiver.lines().len() == 40);
+    wait_until("the old documents are removed", || {
+        (0..3).any(|number| cluster.node(number).log().contains("the documents of an index are deleted"))
+    });
+
+    takes_deletions.store(true, Ordering::Relaxed);
+    run(node, "replication wait copy");
+    assert_eq!(*ids.lock().unwrap(), BTreeSet::from_iter(10..30));
+    assert_eq!(receiver.exported(), export(node));
 }
 
 #[test]

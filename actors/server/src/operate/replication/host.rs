@@ -13,7 +13,9 @@ use bytes::Bytes;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::replication::directory::Endpoint;
 use ringwork_net::certificates::for_client_that_trusts;
-use ringwork_replication::{Limit, LinkHost, LinkKind, Obstacle, Post, Render, Replacement, shown_url};
+use ringwork_replication::{
+    Limit, LinkHost, LinkKind, Obstacle, Post, Render, Replacement, Successor, shown_url,
+};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
@@ -51,6 +53,7 @@ pub struct Linkable {
     objection: fn(&[u8], usize) -> Option<String>,
     limits: fn(&Settings) -> Vec<Limit>,
     renderings: fn(&Metadata) -> BTreeMap<Vec<u8>, String>,
+    successor: fn(&Metadata, &[u8]) -> Option<Successor>,
 }
 
 inventory::collect!(Linkable);
@@ -67,6 +70,7 @@ impl Linkable {
             replace: |_, _, _, new| Ok(Replacement::new(new.to_vec())),
             limits: |_| Vec::new(),
             renderings: |_| BTreeMap::new(),
+            successor: |_, _| None,
         }
     }
 
@@ -98,6 +102,12 @@ impl Linkable {
     #[doc(hidden)]
     pub const fn with_renderings(self, renderings: fn(&Metadata) -> BTreeMap<Vec<u8>, String>) -> Self {
         Self { renderings, ..self }
+    }
+
+    /// See [`LinkHost::successor`].
+    #[doc(hidden)]
+    pub const fn with_successors(self, successor: fn(&Metadata, &[u8]) -> Option<Successor>) -> Self {
+        Self { successor, ..self }
     }
 
     /// A namespace that is never copied to another cluster.
@@ -352,6 +362,10 @@ impl LinkHost for Http {
 
     fn renderings(&self, module: &str, metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
         (rules_of(module).renderings)(metadata)
+    }
+
+    fn successor(&self, module: &str, metadata: &Metadata, routing_key: &[u8]) -> Option<Successor> {
+        (rules_of(module).successor)(metadata, routing_key)
     }
 
     /// The fields that would name its deletion.
