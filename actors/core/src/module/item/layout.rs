@@ -171,6 +171,15 @@ mod tests {
     }
 
     #[test]
+    fn a_change_is_found_in_a_wide_or_deep_type() {
+        type Twice<T> = Result<(), Result<(), T>>;
+        type Deep<T> = Twice<Twice<Twice<Twice<Twice<((((T,),),),)>>>>>;
+
+        assert!(conflicts::<([[u8; 32]; 8], u64), ([[u8; 32]; 8], i64)>());
+        assert!(conflicts::<Deep<u64>, Deep<i64>>());
+    }
+
+    #[test]
     fn the_stored_texts_stay() {
         let layout = Layout::named("Latest").with('v', Layout::compact::<(u64, String)>());
         assert_eq!(layout.text(), "=Latest\nv=struct\nv0.=unsigned\nv1.=String");

@@ -6,10 +6,10 @@ use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
 use std::collections::BTreeMap;
 
-const PASSES_MAX: usize = 256;
-/// The layout is stored with each item, so only the first places of a huge type are kept.
-const PLACES_MAX: usize = 128;
-const LEVELS_MAX: usize = 12;
+/// There are more passes than the least while an enum has variants that none has taken.
+const PASSES: std::ops::Range<usize> = 256..65_536;
+/// Only a recursive type has no end.
+const RECURSIVE_LEVELS_MAX: usize = 12;
 /// For texts, and for the types that are written as texts.
 const TEXTS: [&str; 8] = [
     "1",
@@ -30,6 +30,8 @@ pub(super) struct Tracer {
     around: Vec<&'static str>,
     /// How often each enum was passed.
     visits: BTreeMap<String, usize>,
+    /// How many variants were never taken, outside recursions.
+    untaken_variants: usize,
     /// How many texts were refused at each place, and the place of the last value if that was a text.
     refused_texts: BTreeMap<String, usize>,
     last_text: Option<String>,
@@ -39,12 +41,15 @@ pub(super) struct Tracer {
 
 pub(super) fn places_of(deserialize: fn(&mut Tracer) -> bool) -> BTreeMap<String, String> {
     let mut tracer = Tracer::default();
-    for _ in 0..PASSES_MAX {
+    for pass in 1..=PASSES.end {
         let passed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| deserialize(&mut tracer)));
         match (passed, tracer.last_text.take()) {
             (Ok(false), Some(place)) => *tracer.refused_texts.entry(place).or_default() += 1,
             (Ok(_), _) if !tracer.visits.is_empty() => {}
             _ => break,
+        }
+        if pass >= PASSES.start && tracer.untaken_variants == 0 {
+            break;
         }
     }
 
@@ -61,7 +66,7 @@ impl Tracer {
 
     fn note(&mut self, kind: &str, names: &[&str]) {
         self.last_text = None;
-        if self.places.len() < PLACES_MAX && !self.is_recursing() {
+        if !self.is_recursing() {
             let names = names.iter().map(|name| format!(" {}", name.replace(char::is_whitespace, "_")));
             self.places
                 .entry(self.place.clone())
@@ -75,7 +80,7 @@ impl Tracer {
         count: usize,
         visit: impl FnOnce(Parts<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        if self.around.len() >= LEVELS_MAX {
+        if self.around.len() >= RECURSIVE_LEVELS_MAX && self.is_recursing() {
             return Err(Error::custom("the type is too deep"));
         }
 
@@ -91,8 +96,13 @@ impl Tracer {
     }
 
     fn next_variant(&mut self, count: usize) -> usize {
+        let is_counted = !self.is_recursing();
         let visits = self.visits.entry(self.place.clone()).or_default();
         *visits += 1;
+        if is_counted && *visits <= count {
+            self.untaken_variants =
+                (self.untaken_variants + if *visits == 1 { count } else { 0 }).saturating_sub(1);
+        }
         (*visits - 1) % count.max(1)
     }
 }
