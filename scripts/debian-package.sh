@@ -9,7 +9,7 @@ umask 022
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 if [ -z "$program" ]; then
-  cargo build --profile dist --locked --bin ringwork
+  cargo build --profile dist --locked --features s3 --bin ringwork
   program="$target/dist/ringwork"
 fi
 version="$("$program" --version | cut -d ' ' -f 2)"
@@ -49,7 +49,7 @@ Version: $version
 Architecture: $(dpkg --print-architecture)
 Maintainer: $maintainer
 Installed-Size: $(du -sk "$root" | cut -f 1)
-Depends: adduser, $libraries
+Depends: adduser, ca-certificates, $libraries
 Section: database
 Priority: optional
 Description: masterless, replicated store for chat, objects and search

@@ -2,11 +2,13 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --profile dist --locked --bin ringwork
+RUN cargo build --profile dist --locked --features s3 --bin ringwork
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/ringwork ringwork \
     && install --directory --owner ringwork --mode 0700 /var/lib/ringwork
+# For HTTPS to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /source/target/dist/ringwork /usr/local/bin/ringwork
 
 # Other containers need an address for this one: set RINGWORK__CLUSTER__ADDRESS and RINGWORK__CLUSTER__ADVERTISE, as

@@ -1,5 +1,7 @@
 //! Archives, standbys, repairs and exports, with real processes.
 
+mod accidents;
+
 use crate::nodes::{LEDGER, cluster_of, launch, run, shown};
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::node::RunningNode;
@@ -166,6 +168,8 @@ fn any_second_is_restored() {
     earlier.refuses(&format!("restore {path}"), "the cluster has entities");
     earlier.refuses(&format!("backup {path} --follow"), "another cluster");
     source.refuses(&format!("backup {path}"), "has an archive");
+    source.refuses(&format!("restore {path} --follow"), "is the source");
+    earlier.refuses(&format!("backup {path} --stop"), "another cluster");
     source.refuses(&format!("backup {} --follow", source.path("b")), "another archive");
     let long_order = json!({ "cursor": "0".repeat(2 << 20) }).to_string();
     assert_eq!(source.node.ask("POST", "/admin/backup/entities/archive", &long_order).status, 413);

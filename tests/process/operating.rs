@@ -80,7 +80,7 @@ fn a_url_is_refused_in_place_of_a_path() {
     let empty = tempfile::tempdir().unwrap();
 
     for line in [
-        "backup s3://bucket/x",
+        "backup s3:/bucket/x",
         "restore gs://bucket/x",
         "start --data-dir s3://bucket/x",
         "start --config file:///a.toml",

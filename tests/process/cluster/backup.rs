@@ -177,7 +177,7 @@ fn undelete_and_rollback_say_what_they_do() {
     assert_eq!(data_of(node), saved);
     assert!(refusal(node, &["restore", backups, "--undelete", "--only", "bucket:none"]).contains("no items"));
     let with_typo = ["restore", backups, "--undelete", "--only=bucket:fruit", "--only=bucket:none"];
-    assert!(warnings(node, &with_typo).contains("no items of bucket:none"));
+    assert!(refusal(node, &with_typo).contains("no items of bucket:none"));
 }
 
 #[test]

@@ -8,12 +8,13 @@
 //! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
 //!
 //! Entities do not merge. `following` keeps their changes in an `archive`, `standby` restores from that, and `extract`
-//! reads chosen parts of them.
+//! reads chosen parts of them. `change_stream` prints their changes. All files are in a `storage`.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how.
 //! The node's side is [`ringwork_server::operate::backup`].
 
 mod archive;
+mod change_stream;
 mod distinct;
 mod entries;
 mod export;
@@ -23,6 +24,7 @@ mod following;
 mod history;
 mod import;
 mod links;
+pub mod mirror;
 mod nodes;
 mod recovering;
 mod recovery_report;
@@ -30,14 +32,16 @@ mod replicas;
 mod restoring;
 mod snapshots;
 mod standby;
+pub mod storage;
 mod taking;
+mod times;
+mod verifying;
 
 pub(crate) use export::{ExportArguments, export};
 pub(crate) use import::{ImportArguments, import};
 pub use restoring::post;
 
-use archive::{Archive, parse_time};
-use files::Directory;
+use archive::Archive;
 use ringwork_platform::time::{Clock, Moment};
 use ringwork_server::command::client::{CliError, NodeArguments, NodeClient, json_line, write_line};
 use ringwork_server::command::progress::Progress;
@@ -46,8 +50,10 @@ use ringwork_server::modules::Modules;
 use ringwork_server::operate::backup::last;
 use serde_json::json;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
+use storage::{PathOrUrl, Place, StorageArguments};
+use times::parse_time;
 
 const BACKUP_HELP: &str = "\
 A backup has every write that was acknowledged before it began, of all modules, and the users, the
@@ -57,6 +63,7 @@ the following ones are incremental: they have only what has changed.
 Examples:
   ringwork backup /srv/backups/ringwork
   ringwork backup /srv/backups/ringwork --verify
+  ringwork backup s3://backups/ringwork
   ringwork backup /srv/archive --follow --node http://n1:8098,http://n2:8098";
 
 const RESTORE_HELP: &str = "\
@@ -86,10 +93,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(50);
 #[derive(Clone, clap::Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(crate) struct BackupArguments {
-    /// The directory of the backups. It is created if it is missing.
+    /// The directory of the backups, or s3://BUCKET/PREFIX. A directory is created if it is missing.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
-    /// Copy everything, so that earlier backups are no longer needed.
+    directory: PathOrUrl,
+    /// Copy everything, so that earlier backups are no longer needed. For an archive, ask its service to do so now.
     #[arg(long)]
     full: bool,
     /// Continue the backup that was interrupted, instead of beginning again.
@@ -113,11 +120,28 @@ pub(crate) struct BackupArguments {
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = humantime::parse_duration)]
     #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
     full_every: Duration,
+    /// The time between two segments of the archive, from 100ms to 30s. A failover loses about so much.
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
+    #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
+    interval: Duration,
+    /// How often the archive's newest full backup and an older one are read back, with their changes.
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = humantime::parse_duration)]
+    #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
+    verify_every: Duration,
     /// Tell the cluster to stop keeping log entries for the archive. The files stay.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial", "follow"])]
     stop: bool,
     #[command(flatten)]
+    storage: StorageArguments,
+    #[command(flatten)]
     node: NodeArguments,
+}
+
+/// `doctor` warns of a lag of a minute, so a longer interval would make it warn all the time.
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(30);
+    let interval = humantime::parse_duration(text).ok().filter(|interval| allowed.contains(interval));
+    interval.ok_or_else(|| "write a duration from 100ms to 30s".to_owned())
 }
 
 const NOT_FOR_STANDBYS: [&str; 10] = [
@@ -137,13 +161,13 @@ const NOT_FOR_STANDBYS: [&str; 10] = [
 #[derive(clap::Args)]
 #[command(after_help = RESTORE_HELP)]
 pub(crate) struct RestoreArguments {
-    /// The directory of the backups.
+    /// The directory of the backups, or s3://BUCKET/PREFIX.
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: PathOrUrl,
     /// The backup to restore; by default the last one that is finished.
     #[arg(long)]
     number: Option<u32>,
-    /// Point-in-time restore of entities from an archive: the time in UTC; by default the latest.
+    /// Point-in-time restore of entities from an archive: the time, in UTC or with an offset; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "number")]
     at: Option<u64>,
     /// Keep running, and make the cluster a standby for the archive's entities. --node may list several URLs,
@@ -153,7 +177,7 @@ pub(crate) struct RestoreArguments {
     /// Fail over: let a standby catch up, then promote it. With --follow, it waits for 'entities close' at the source.
     #[arg(long, conflicts_with_all = NOT_FOR_STANDBYS)]
     finish: bool,
-    /// Serve although a gap or a damaged file keeps the standby from catching up.
+    /// Serve although a gap or a damaged file keeps the standby from catching up, or the source has later calls.
     #[arg(long, requires = "finish", conflicts_with_all = ["follow", "at"], conflicts_with_all = NOT_FOR_STANDBYS)]
     as_is: bool,
     /// Restore only module:NAME, or a part that a module offers. May be repeated.
@@ -184,7 +208,15 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "FILE", requires = "recovery")]
     config: Option<PathBuf>,
     #[command(flatten)]
+    storage: StorageArguments,
+    #[command(flatten)]
     node: NodeArguments,
+}
+
+impl RestoreArguments {
+    fn place(&self) -> Result<Place, CliError> {
+        self.storage.place(&self.directory)
+    }
 }
 
 /// Decides how long requests are repeated.
@@ -241,20 +273,30 @@ fn warn_of_missing(missing: &files::Missing) {
 
 /// Runs `ringwork backup`.
 pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let root = &arguments.storage.place(&arguments.directory)?;
     match () {
-        () if arguments.verify => return verify(&arguments.directory, arguments.node.json, output),
-        () if arguments.follow => return following::follow(&arguments, output).await,
-        () if arguments.stop => return following::stop(&arguments, output).await,
-        () if Archive::open(&arguments.directory)?.is_some() => {
-            return Err(CliError::Failed(
-                "that directory has an archive; add --follow, or take another one".to_owned(),
-            ));
-        }
+        () if arguments.verify => return verifying::verify(root, arguments.node.json, output),
+        () if arguments.follow => return following::follow(root, &arguments, output).await,
+        () if arguments.stop => return following::orders::stop(root, &arguments, output).await,
         () => {}
     }
 
+    if let Some(archive) = Archive::open(root)? {
+        if !arguments.full || arguments.allow_partial {
+            return Err(
+                root.unusable("it has an archive; add only --follow or --full, or take another directory")
+            );
+        }
+        return print_summary(
+            &following::orders::request_full(root, archive).await?,
+            arguments.node.json,
+            output,
+        );
+    }
+
     let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
-    announce(&client, &taking::take(&client, &arguments).await?, arguments.node.json, output).await
+    announce(&client, &taking::take(&client, root, &arguments, None).await?, arguments.node.json, output)
+        .await
 }
 
 async fn announce(
@@ -263,13 +305,16 @@ async fn announce(
     in_json: bool,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
-    warn_of_missing(&manifest.missing);
-
     // Earlier releases do not have the route.
     match client.post(last::PATH, None).await {
         Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
         Err(error) => warn(&format!("the backup is finished, but the dashboard may not show it: {error}")),
     }
+    print_summary(manifest, in_json, output)
+}
+
+fn print_summary(manifest: &files::Manifest, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
+    warn_of_missing(&manifest.missing);
     write_line(output, &if in_json { json_line(&summary(manifest)) } else { describe(manifest) })
 }
 
@@ -293,55 +338,6 @@ fn describe(manifest: &files::Manifest) -> String {
     format!("backup {} of {}: {what}, {}{gap}", manifest.number, manifest.begun, bytes(size_bytes))
 }
 
-fn verify(path: &Path, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
-    let directory = Directory::open(path)?;
-    directory.finished(None)?;
-
-    let mut usable = std::collections::BTreeSet::new();
-    let mut check = |number| {
-        let Some(manifest) = directory.manifest_if_begun(number)? else { return Ok(None) };
-        directory.chain(number)?;
-        directory.verify(&manifest, |_| true, &mut Progress::new())?;
-        if let Some(base) = manifest.base.filter(|base| !usable.contains(base)) {
-            return Err(CliError::Failed(format!(
-                "backup {number} cannot be restored without backup {base}"
-            )));
-        }
-        usable.insert(number);
-        Ok(Some(manifest))
-    };
-
-    // A later full backup may be intact although an earlier one is not.
-    let (mut summaries, mut damage) = (Vec::new(), Vec::new());
-    for number in directory.numbers()? {
-        match check(number) {
-            Ok(Some(manifest)) if in_json => summaries.push(summary(&manifest)),
-            Ok(Some(manifest)) => {
-                write_line(output, &format!("{}; all files are intact", describe(&manifest)))?;
-                warn_of_missing(&manifest.missing);
-            }
-            Ok(None) => {}
-            Err(error) => damage.push(error.to_string()),
-        }
-    }
-
-    let mut report = json!({ "backups": summaries });
-    if let Some(archive) = Archive::open(path).map_err(|error| damage.push(error.to_string())).ok().flatten()
-    {
-        damage.extend(archive.damage(&directory));
-        report["archive"] = json!(archive.head.covered());
-        if !in_json && damage.is_empty() {
-            write_line(output, &format!("{}; all files are intact", archive.head.describe()))?;
-        }
-    }
-
-    if !damage.is_empty() {
-        damage.dedup();
-        return Err(CliError::Failed(damage.join("\n")));
-    }
-    if in_json { write_line(output, &json_line(&report)) } else { Ok(()) }
-}
-
 /// Runs `ringwork restore`.
 pub(crate) async fn restore(
     arguments: RestoreArguments,
@@ -349,8 +345,7 @@ pub(crate) async fn restore(
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
     if arguments.follow || arguments.finish {
-        return standby::run(&nodes::Nodes::new(&arguments.node.node, arguments.follow)?, &arguments, output)
-            .await;
+        return standby::failover::run(&arguments, output).await;
     }
 
     let client = arguments.node.client()?.with_answer_timeout(ANSWER_TIMEOUT);

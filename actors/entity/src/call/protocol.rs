@@ -107,6 +107,10 @@ pub(crate) enum Request {
     },
     /// `bool`: whether the node has lost data, and may have known a creation before.
     MayHaveForgotten,
+    /// `()`
+    ReleaseSnapshot {
+        id: u64,
+    },
 }
 
 /// A range of an index, or of the keys of an entity. Bounds and rows lack the prefix that all of these rows have.

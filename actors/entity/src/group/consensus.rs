@@ -146,6 +146,10 @@ impl Consensus {
                 locked(snapshots).entry(id).and_modify(|snapshot| snapshot.used_at = node.clock.moment());
                 reply.send(encoded(&()));
             }
+            Request::ReleaseSnapshot { id } => {
+                locked(snapshots).remove(&id);
+                reply.send(encoded(&()));
+            }
             Request::ReadSnapshot { id, group, from, bytes } => {
                 let rows = locked(snapshots).get(&id).and_then(|snapshot| snapshot.rows.get(&group).cloned());
                 let Some(rows) = rows else { return reply.send(Err(Fault::NotLeader)) };

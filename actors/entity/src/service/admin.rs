@@ -22,6 +22,9 @@ use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::problem::quoted;
 use ringwork_http::front::{AppState, Problem, changes, only_get, only_post};
+use ringwork_server::operate::backup::protocol::{
+    EntityVersions, RestoreAnswer, RestoreOrder, TakenSnapshot,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -40,6 +43,7 @@ pub(crate) const LARGEST: &str = "/admin/backup/entities/largest";
 pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
 pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
 const SNAPSHOT: &str = "/admin/backup/entities";
+const RELEASE: &str = "/admin/backup/entities/release";
 const RESTORE: &str = "/admin/restore/entities";
 
 const LAGS_WITHIN: Duration = Duration::from_secs(1);
@@ -76,17 +80,6 @@ struct SetOrder {
     state: Value,
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[serde(tag = "step", content = "backup", rename_all = "lowercase", deny_unknown_fields)]
-enum RestoreOrder {
-    /// Whether all members know the second format of backups.
-    Check(String),
-    /// Whether all members can take an archive.
-    Follow(String),
-    Begin(String),
-    Finish(String),
-}
-
 pub(crate) fn consensus(state: &AppState) -> Result<Arc<Consensus>, Problem> {
     Consensus::of(&state.core).ok_or_else(|| Problem::refused(&Refusal::Stopping))
 }
@@ -103,6 +96,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
         .service(only_post(DELETE_KEY, web::post().to(delete_key)))
         .service(only_post(RECOVER, web::post().to(recover)))
         .service(only_post(SNAPSHOT, web::post().to(snapshot)))
+        .service(only_post(RELEASE, web::post().to(release)))
         .service(only_post(RESTORE, web::post().to(restore)));
 }
 
@@ -150,10 +144,13 @@ pub(crate) fn describe(api: &mut Api) {
         .takes::<RecoverOrder>()
         .answers::<Vec<RecoveredGroup>>(200);
 
-    api.route(&format!("POST {SNAPSHOT}"), "Takes the snapshot for a backup").answers::<Value>(200);
+    api.route(&format!("POST {SNAPSHOT}"), "Takes the snapshot for a backup").answers::<TakenSnapshot>(200);
+    api.route(&format!("POST {RELEASE}"), "Frees a snapshot that has been read")
+        .takes::<TakenSnapshot>()
+        .answers::<Value>(200);
     api.route(&format!("POST {RESTORE}"), "Begins or finishes a restore")
         .takes::<RestoreOrder>()
-        .answers::<Value>(200);
+        .answers::<RestoreAnswer>(200);
 }
 
 /// Without the names of keys, which are users' data.
@@ -370,11 +367,15 @@ async fn recover(
     })
 }
 
+fn versions(local: &NodeState) -> EntityVersions {
+    local.entities.values().map(|kind| (kind.name.to_owned(), kind.version)).collect()
+}
+
 async fn snapshot(
     state: Data<AppState>,
     request: HttpRequest,
     payload: Payload,
-) -> Result<Json<Value>, Problem> {
+) -> Result<Json<TakenSnapshot>, Problem> {
     changes::nothing(&state, &request, payload).await?;
     let consensus = consensus(&state)?;
     let id = if consensus.is_unused() {
@@ -382,16 +383,32 @@ async fn snapshot(
     } else {
         backup::snapshot(&consensus.local).await?
     };
-    Ok(Json(json!({ "snapshot": id })))
+    Ok(Json(TakenSnapshot { snapshot: id, entities: versions(&consensus.local) }))
+}
+
+async fn release(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    let TakenSnapshot { snapshot, .. } =
+        changes::needed(&state, &request, payload, r#"{"snapshot": "ID"}"#).await?;
+    if snapshot != backup::EMPTY {
+        let id =
+            snapshot.parse().map_err(|_| Problem::bad_request("bad-body", "that is no id of a snapshot"))?;
+        backup::release(&consensus(&state)?.local.caller, id);
+    }
+    Ok(Json(json!({})))
 }
 
 async fn restore(
     state: Data<AppState>,
     request: HttpRequest,
     payload: Payload,
-) -> Result<Json<Value>, Problem> {
+) -> Result<Json<RestoreAnswer>, Problem> {
     let order = changes::needed(&state, &request, payload, r#"{"step": "begin", "backup": "ID"}"#).await?;
     let caller = consensus(&state)?.local.caller.clone();
+    let entities = Some(versions(&consensus(&state)?.local));
     let finishes = matches!(order, RestoreOrder::Finish(_));
     let done = match order {
         RestoreOrder::Check(_id) => caller.require_upgrade("the entities of this backup"),
@@ -408,8 +425,8 @@ async fn restore(
         Ok(()) if finishes => {
             let lags = caller.ask::<Lags>(0, ArchiveTask::Lags.into_task());
             let lags = tokio::time::timeout(LAGS_WITHIN, lags).await.ok().and_then(Result::ok);
-            Ok(Json(json!({ "closed": lags.map(|lags| lags.closed) })))
+            Ok(Json(RestoreAnswer { closed: lags.map(|lags| lags.closed), entities }))
         }
-        done => Ok(done.map(|()| Json(json!({})))?),
+        done => Ok(done.map(|()| Json(RestoreAnswer { closed: None, entities }))?),
     }
 }

@@ -4,7 +4,7 @@ use crate::call::caller::{Caller, WITHIN};
 use crate::call::method::PUT;
 use crate::call::protocol::{ArchiveTask, Call, Identity, Replacement, Staged, Task};
 use crate::error::EntityError;
-use crate::group::operate::archive::ArchiveCursor;
+use crate::group::operate::archive;
 use crate::group::operate::backup::at_all;
 use crate::group::operate::standby;
 use crate::service::admin::consensus;
@@ -18,6 +18,7 @@ use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::{AppState, Problem, changes, only_post};
+use ringwork_server::operate::backup::protocol::{ArchiveOrder, StandbyOrder, StepTime, encode};
 use ringwork_server::operate::backup::routes::BINARY;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,23 +36,6 @@ const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A cursor has up to four numbers for each group.
 const ORDER_BYTES_MAX: usize = 128 * crate::store::placement::GROUPS_MAX;
 const ID_BYTES_MAX: usize = 64;
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ArchiveOrder {
-    archive: String,
-    cluster: String,
-    until_ms: u64,
-    cursor: Option<ArchiveCursor>,
-}
-
-/// Without `standby`, the sender becomes the only one that may write.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct StandbyOrder {
-    archive: String,
-    standby: Option<Standby>,
-}
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -124,7 +108,7 @@ fn partly(error: EntityError) -> Problem {
     }
 }
 
-/// The answer is a row with the next cursor, and then rows whose keys are cuts.
+/// The answer is a row with the time and the next cursor, and then rows whose keys are cuts.
 async fn step(
     state: Data<AppState>,
     request: HttpRequest,
@@ -143,11 +127,15 @@ async fn step(
         "archive-gap",
         "the logs no longer have what the archive needs, or a group was recovered",
     );
-    let stepped = cursor.unwrap_or_default().step(&caller(&state)?, &archive, until_ms).await;
+    let clock = &state.core.clock;
+    let begun = clock.moment();
+    let stepped = archive::step(cursor.unwrap_or_default(), &caller(&state)?, &archive, until_ms).await;
     let (cursor, cuts) = stepped.map_err(|error| problem(error, gap))?;
 
+    let ended_ms = clock.wall_ms();
+    let took_ms = clock.moment().saturating_sub(begun).as_micros().div_ceil(1000) as u64;
     let mut answer = Vec::new();
-    rows::put(&mut answer, &[], json!(cursor).to_string().as_bytes());
+    rows::put(&mut answer, &encode(&StepTime { ended_ms, took_ms }), &encode(&cursor));
     cuts.iter().for_each(|(cut, changes)| rows::put(&mut answer, &cut.to_be_bytes(), changes));
     Ok(HttpResponse::Ok().content_type(BINARY).body(answer))
 }

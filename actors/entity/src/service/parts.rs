@@ -2,14 +2,15 @@
 //! `--undelete`. This runs in the command.
 
 pub(super) mod check;
+mod feed;
 mod lines;
 mod repair;
 
 use crate::call::method::Kind;
 use crate::store::disk::parse;
 use crate::store::item::Item;
-use crate::store::rows::JOB;
 use crate::store::rows::{Address, COLLECTIONS, Collections, ELEMENT, STATE, join, of_keys};
+use crate::store::rows::{JOB, QUEUED};
 use bytes::Bytes;
 use ringwork_cli::operate::backup::extract::{Extract, Reader, Selection, SnapshotRules};
 use ringwork_platform::locks::locked;
@@ -26,6 +27,8 @@ inventory::submit!(SnapshotRules {
     kind: "entity",
     select,
     export: lines::export,
+    entities: || locked(&KINDS).values().map(|kind| (kind.name.to_owned(), kind.version)).collect(),
+    feed: |selection| Box::new(feed::ChangedKeys::new(selection)),
     repair: |repair, found| Box::pin(repair::repair(repair, found)),
 });
 
@@ -45,7 +48,7 @@ fn failed(error: impl std::fmt::Display) -> CliError {
 }
 
 /// A name is `ENTITY` or `ENTITY/KEY`. Without any, all entities of the program are meant.
-fn select(names: &[&str], with_collections: bool) -> Result<Selection, String> {
+fn select(names: &[&str], is_whole: bool) -> Result<Selection, String> {
     let mut entities = BTreeSet::from_iter(locked(&KINDS).keys().copied().filter(|_| names.is_empty()));
     let mut keys = BTreeSet::new();
     for name in names {
@@ -60,20 +63,23 @@ fn select(names: &[&str], with_collections: bool) -> Result<Selection, String> {
     // One range for each kind of row, from the first chosen key to the last. No text has the byte 0xff.
     let range = |kind: u8| {
         let of_key = |key: &Address| match kind {
+            JOB | QUEUED => [key.rows_of(kind), join(&[&key.rows_of(kind), &[0xff]])],
             ELEMENT => [key.element(0, &[]), key.element(u64::MAX, &[0xff])],
             _ => [
                 of_keys(kind, key.entity(), key.key()),
                 of_keys(kind, key.entity(), &format!("{}\0", key.key())),
             ],
         };
-        let of_entity =
-            |name: &&str| if kind == ELEMENT { join(&[&[kind]]) } else { of_keys(kind, name, "") };
+        let of_entity = |name: &&str| {
+            if matches!(kind, ELEMENT | JOB | QUEUED) { join(&[&[kind]]) } else { of_keys(kind, name, "") }
+        };
         let of_entities =
             entities.iter().map(of_entity).flat_map(|prefix| [join(&[&prefix, &[0xff]]), prefix]);
         let mut bounds = BTreeSet::from_iter(keys.iter().flat_map(of_key).chain(of_entities));
         Some(bounds.pop_first()?..bounds.pop_last()?)
     };
-    let kinds = [COLLECTIONS, ELEMENT, STATE].into_iter().filter(|kind| with_collections || *kind == STATE);
+    let kinds =
+        [JOB, COLLECTIONS, QUEUED, ELEMENT, STATE].into_iter().filter(|kind| is_whole || *kind == STATE);
     let ranges = kinds.filter_map(range).collect();
 
     let has = move |row: &[u8]| {

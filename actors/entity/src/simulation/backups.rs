@@ -3,13 +3,14 @@
 use super::Client;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
-use crate::group::operate::archive::ArchiveCursor;
+use crate::group::operate::archive::step;
 use crate::group::operate::backup;
 use crate::store::item::Item;
 use crate::store::jobs::{Queued, StoredJob};
 use crate::store::rows::{self, Address};
 use bytes::Bytes;
 use ringwork_core::wire::blob::Blob;
+use ringwork_server::operate::backup::protocol::ArchiveCursor;
 use std::collections::BTreeMap;
 
 type Rows = BTreeMap<Bytes, Blob>;
@@ -108,7 +109,7 @@ impl<E: crate::call::entity::Entity> Client<E> {
         while !has_cut || archive.cursor.goal.is_some() {
             has_cut |= archive.cursor.goal.is_none();
             let (cursor, cuts) =
-                archive.cursor.clone().step(caller, "simulated", self.now().as_millis() as u64).await?;
+                step(archive.cursor.clone(), caller, "simulated", self.now().as_millis() as u64).await?;
             cuts.into_iter()
                 .for_each(|(cut, rows)| archive.unapplied.entry(cut).or_default().extend_from_slice(&rows));
             archive.cursor = cursor;

@@ -12,6 +12,7 @@ use crate::service::routes::Registered;
 use crate::store::rows::{AT_ONCE, Address, CALL_RECEIPT, join};
 use bytes::Bytes;
 use ringwork_cli::operate::backup::extract::{Extract, Selection};
+use ringwork_cli::operate::backup::storage::StorageArguments;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::node::NodeBuilder;
@@ -54,8 +55,12 @@ fn read_portions(directory: &Path, names: &[&str]) -> Result<(Portions, u64), Bo
         move |row: &[u8]| Address::of_row(row).is_some_and(|it| owned.iter().any(|name| is_named(&it, name)));
     let all_rows = join(&[&[AT_ONCE]])..join(&[&[CALL_RECEIPT]]);
     let selection = Selection { ranges: vec![all_rows], has: Box::new(has) };
-    let (extract, taken_ms) =
-        Extract::of_backup(directory, None, ringwork_store::groups::SERVICE, selection)?;
+    let (extract, taken_ms) = Extract::of_backup(
+        &StorageArguments::default().place(directory)?,
+        None,
+        ringwork_store::groups::SERVICE,
+        selection,
+    )?;
 
     let mut unseen = names.to_vec();
     let mut note_row = |row: &Bytes| {

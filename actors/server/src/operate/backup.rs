@@ -8,6 +8,7 @@ pub mod last;
 pub mod links;
 pub mod origins;
 mod portable;
+pub mod protocol;
 mod restorable;
 pub mod routes;
 

@@ -3,18 +3,20 @@
 
 use super::archive::Chosen;
 use super::files::{Copies, Directory, Layers, Manifest, Missing};
+use super::mirror::Feed;
 use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
+use super::storage::Place;
 use super::taking::contents;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::recovery::{Finding, Found};
 use ringwork_server::command::client::{CliError, NodeClient, printable};
 use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::protocol::EntityVersions;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::Range;
-use std::path::Path;
 
 const UNSORTED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// About what a row takes in memory beside its bytes.
@@ -46,6 +48,10 @@ pub struct SnapshotRules {
     pub select: fn(&[&str], bool) -> Result<Selection, String>,
     /// Writes JSON Lines, and returns their number.
     pub export: fn(&Extract, &mut dyn Write) -> Result<u64, CliError>,
+    /// What this program has.
+    pub entities: fn() -> EntityVersions,
+    /// Prints the changes of the selected keys, for `export --follow`.
+    pub feed: fn(Selection) -> Box<dyn Feed>,
     /// Changes the cluster, and counts what it finds.
     pub repair: for<'a> fn(Repair<'a>, &'a mut Found) -> Repairing<'a>,
 }
@@ -71,6 +77,10 @@ pub fn count(found: &mut Found, finding: Finding, name: String) {
     let count = found.counts.entry(finding).or_default();
     count.items += 1;
     count.examples.extend((count.examples.len() < EXAMPLES_MAX).then_some(name));
+}
+
+pub(super) fn matches_nothing(choice: &str) -> CliError {
+    CliError::Failed(format!("--only {} matches nothing", printable(choice)))
 }
 
 /// What `--only` names of such a module.
@@ -104,9 +114,40 @@ impl<'a> Part<'a> {
         Ok((part, (only.is_empty() || !rest.is_empty()).then_some(rest)))
     }
 
-    fn select(&self, is_whole: bool) -> Result<Selection, CliError> {
+    pub(super) fn select(&self, is_whole: bool) -> Result<Selection, CliError> {
         (self.rules.select)(&self.names, is_whole)
             .map_err(|why| CliError::Usage(format!("--only: {}", printable(&why))))
+    }
+
+    /// A mistyped name must not go unnoticed, not even beside a right one.
+    pub(super) fn require_matches(&self, extracts: &[&Extract]) -> Result<(), CliError> {
+        let mut chosen = Vec::new();
+        for name in &self.names {
+            let selection = (self.rules.select)(&[name], false).map_err(CliError::Usage)?;
+            chosen.extend(selection.ranges.into_iter().map(|range| (name, range)));
+        }
+        chosen.sort_by_key(|(_, range)| range.start.clone());
+
+        let Some((_, first)) = chosen.first() else { return Ok(()) };
+        let mut readers: Vec<Reader> =
+            extracts.iter().map(|extract| extract.read(&first.start)).collect::<Result<_, _>>()?;
+        for (name, range) in &chosen {
+            for reader in &mut readers {
+                while reader.next_if(|key| *key < range.start)?.is_some() {}
+            }
+            if !readers.iter().flat_map(|reader| &reader.next).any(|(key, _)| range.contains(key)) {
+                return Err(matches_nothing(&format!("{}:{name}", self.rules.kind)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the entities that this program cannot print, if all are meant.
+    pub(super) fn warn_of_unknown(&self, stored: &EntityVersions) {
+        let known = (self.rules.entities)();
+        for name in stored.keys().filter(|name| self.names.is_empty() && !known.contains_key(*name)) {
+            super::warn(&printable(&format!("the entity {name} is left out: use the program that has it")));
+        }
     }
 
     pub(super) fn of_backup(&self, chosen: &Chosen) -> Result<Extract, CliError> {
@@ -122,12 +163,12 @@ impl Extract {
     /// Reads a module from a directory: from the backup with this number, or else the latest backup or archive. Also
     /// returns the time of that data, in milliseconds since 1970.
     pub fn of_backup(
-        path: &Path,
+        root: &Place,
         number: Option<u32>,
         module: &str,
         selection: Selection,
     ) -> Result<(Self, u64), CliError> {
-        let chosen = Chosen::of(path, number, None)?;
+        let chosen = Chosen::of(root, number, None)?;
         if !chosen.manifest.modules.contains_key(module) {
             let name = SnapshotModule::of(module).map_or(module, |module| module.name);
             return Err(CliError::Failed(format!("backup {} has no {name}", chosen.manifest.number)));
@@ -135,7 +176,7 @@ impl Extract {
 
         let taken_ms = match &chosen.later {
             Some((_, point)) => point.at_ms,
-            None => super::archive::parse_time(&chosen.manifest.begun).map_err(CliError::Failed)?,
+            None => super::times::parse_time(&chosen.manifest.begun).map_err(CliError::Failed)?,
         };
         Ok((Self::of_chosen(&chosen, module, selection)?, taken_ms))
     }
@@ -152,7 +193,7 @@ impl Extract {
         Self::of_snapshot(&client, module, selection).await
     }
 
-    fn of_chosen(chosen: &Chosen, module: &str, selection: Selection) -> Result<Self, CliError> {
+    pub(super) fn of_chosen(chosen: &Chosen, module: &str, selection: Selection) -> Result<Self, CliError> {
         let Selection { ranges, has } = selection;
         let directory = &chosen.directory;
         let (chain, mut extract) = (directory.chain(chosen.manifest.number)?, Self::new(UNSORTED_BYTES_MAX)?);
@@ -167,9 +208,11 @@ impl Extract {
             }
         }
 
+        extract.entities.clone_from(&chosen.manifest.entities);
+
         if let Some((archive, point)) = &chosen.later {
-            for number in point.base.segment..point.end_segment {
-                let (mut changes, _) = archive.changes(number, &(0..point.cut))?;
+            for segment in archive.segments(point.base.segment..point.end_segment) {
+                let mut changes = segment?.changes(&(0..point.cut))?.rows;
                 changes.retain(|(key, _)| ranges.iter().any(|range| range.contains(key)) && has(key));
                 changes.iter().try_for_each(|(key, item)| extract.put(key, item))?;
             }
@@ -182,14 +225,26 @@ impl Extract {
         module: SnapshotModule<'_>,
         selection: Selection,
     ) -> Result<Self, CliError> {
+        let taken = module.snapshot(client, &mut Progress::new()).await?;
+        let extract = Self::read_snapshot(client, &module.at(&taken.snapshot), selection).await;
+
+        module.release(client, &taken).await;
+        Ok(Self { entities: taken.entities, ..extract? })
+    }
+
+    async fn read_snapshot(
+        client: &NodeClient,
+        snapshot: &str,
+        selection: Selection,
+    ) -> Result<Self, CliError> {
         let Selection { ranges, has } = selection;
         let progress = &mut Progress::new();
-        let (cluster, snapshot) = (contents(client).await?, module.snapshot(client, progress).await?);
+        let cluster = contents(client).await?;
 
         let mut extract = Self::new(UNSORTED_BYTES_MAX)?;
         for Range { start, end } in ranges {
             let mut items =
-                Replicas::open(client, &cluster, &snapshot, start, Missing::default(), Needed::All, progress)
+                Replicas::open(client, &cluster, snapshot, start, Missing::default(), Needed::All, progress)
                     .await?;
             while let Some((key, copies)) = items.next(progress).await?.filter(|(key, _)| *key < end) {
                 copies.iter().filter(|_| has(&key)).try_for_each(|item| extract.put(&key, item))?;
@@ -201,6 +256,8 @@ impl Extract {
 
 /// Rows in the order of their keys. Its files are a chain of backups.
 pub struct Extract {
+    /// What the program of its cluster had.
+    pub(super) entities: EntityVersions,
     directory: Directory,
     chain: Vec<Manifest>,
     unsorted: BTreeMap<Bytes, Bytes>,
@@ -211,7 +268,7 @@ pub struct Extract {
     _folder: tempfile::TempDir,
 }
 
-fn without_room(error: impl std::fmt::Display) -> CliError {
+pub(super) fn without_room(error: impl std::fmt::Display) -> CliError {
     CliError::Failed(format!("cannot write temporary files: {error}; TMPDIR names their place"))
 }
 
@@ -220,7 +277,8 @@ impl Extract {
         let (_folder, (chain, unsorted, unsorted_bytes)) =
             (tempfile::tempdir().map_err(without_room)?, Default::default());
         Ok(Self {
-            directory: Directory::open(_folder.path())?,
+            entities: EntityVersions::new(),
+            directory: Directory::open(&Place::on_disk(_folder.path()))?,
             chain,
             unsorted,
             unsorted_bytes,
@@ -264,7 +322,7 @@ impl Extract {
             self.add_layer(None, || all.next()).map_err(without_room)?;
             self.chain
                 .drain(1..)
-                .try_for_each(|merged| std::fs::remove_dir_all(self.directory.of(merged.number)))
+                .try_for_each(|merged| self.directory.of(merged.number).remove_folder())
                 .map_err(without_room)?;
         }
         Ok(())

@@ -3,25 +3,28 @@
 //! says that the key of an earlier backup is gone. The manifest is replaced after each part, and names only files that
 //! are synced.
 
+use super::storage::{Place, READ_BYTES_MAX, Upload};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use ringwork_cluster::backup::rows;
 use ringwork_core::internal::advice::PROGRAM;
-use ringwork_core::limits::MESSAGE_BYTES_MAX;
+use ringwork_server::operate::backup::protocol::EntityVersions;
+
 use ringwork_server::command::client::CliError;
 use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::backup::origins::Origin;
 use ringwork_server::operate::backup::routes::Entry;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
-use std::fs::{self, DirBuilder, File};
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub(super) const FORMAT: u32 = 1;
 /// The format of a backup whose entities have items of this version, which release 0.1.1 cannot restore.
@@ -30,12 +33,12 @@ const MANIFEST: &str = "manifest.json";
 const METADATA: &str = "metadata.json";
 /// A block ends with the row that reaches this size.
 const BLOCK_BYTES: usize = 256 * 1024;
-/// The limit for a JSON file, and for a block with the largest item.
-const READ_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 2 * BLOCK_BYTES;
+/// In a bucket, a file whose name begins so reserves the number of a backup for one command.
+const RESERVED: &str = "reserved-";
 
 /// What one backup has.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(crate) struct Manifest {
     pub(super) format: u32,
     pub(super) number: u32,
     /// The backup to which this one has the difference.
@@ -48,6 +51,9 @@ pub(super) struct Manifest {
     /// See `Contents::authority` in `ringwork_server::operate::backup::routes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) authority: Option<String>,
+    /// What the cluster's program had. Earlier releases do not record it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) entities: EntityVersions,
     #[serde(flatten)]
     pub(super) missing: Missing,
     pub(super) metadata: Option<Stored>,
@@ -101,14 +107,14 @@ pub(super) fn sha256(bytes: &[u8]) -> String {
     hex(context)
 }
 
-pub(super) fn unusable<E: Display>(path: &Path) -> impl Fn(E) -> CliError + '_ {
-    move |error| CliError::Failed(format!("{}: {error}", path.display()))
+/// Sixteen hexadecimal digits that no other command draws.
+pub(super) fn random_name() -> String {
+    format!("{:016x}", RandomState::new().hash_one(()))
 }
 
-fn damaged(path: &Path, how: impl Display) -> CliError {
+fn damaged(file: &Place, how: impl Display) -> CliError {
     CliError::Failed(format!(
-        "{} is damaged: {how}. Use an earlier backup, or make a new one with --full",
-        path.display()
+        "{file} is damaged: {how}. Use an earlier backup, or make a new one with --full"
     ))
 }
 
@@ -126,7 +132,11 @@ impl Manifest {
     /// The checksum by which the next backup names this one. It covers the fields that all releases know.
     pub(super) fn sha256(&self) -> String {
         let missing = Missing { reasons: self.missing.reasons.clone(), ..Missing::default() };
-        sha256(json!(Self { authority: None, missing, ..self.clone() }).to_string().as_bytes())
+        sha256(
+            json!(Self { authority: None, entities: EntityVersions::new(), missing, ..self.clone() })
+                .to_string()
+                .as_bytes(),
+        )
     }
 }
 
@@ -137,69 +147,64 @@ impl Part {
 }
 
 /// The directory with the numbered backups.
-pub(super) struct Directory {
-    path: PathBuf,
+pub(crate) struct Directory {
+    pub(super) place: Place,
+    /// The files that have been compared with their checksums, so that one command reads each only once for that.
+    verified: RefCell<BTreeSet<(u32, String)>>,
     _lock: Option<File>,
 }
 
 impl Directory {
     /// For reading.
-    pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        fs::read_dir(path).map_err(unusable(path))?;
-        Ok(Self { path: path.to_owned(), _lock: None })
+    pub(super) fn open(place: &Place) -> Result<Self, CliError> {
+        place.require_folder()?;
+        Ok(Self { place: place.clone(), verified: RefCell::default(), _lock: None })
     }
 
-    /// For writing. Only the owner may read it, because it has all data and the hashes of passwords.
-    pub(super) fn create(path: &Path) -> Result<Self, CliError> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unusable(path))?;
-        let lock = File::create(path.join("lock")).map_err(unusable(path))?;
-        lock.try_lock().map_err(|_| unusable(path)("another backup is being written there"))?;
-        Ok(Self { path: path.to_owned(), _lock: Some(lock) })
+    /// For writing.
+    pub(super) fn create(place: &Place) -> Result<Self, CliError> {
+        Ok(Self { _lock: place.lock()?, place: place.clone(), verified: RefCell::default() })
     }
 
-    pub(super) fn of(&self, number: u32) -> PathBuf {
-        self.path.join(format!("backup-{number}"))
+    pub(super) fn of(&self, number: u32) -> Place {
+        self.place.join(format!("backup-{number}"))
     }
 
     /// The file of a manifest's entry. It never lies outside the backup.
-    fn file(&self, manifest: &Manifest, file: &Stored) -> PathBuf {
+    fn file(&self, manifest: &Manifest, file: &Stored) -> Place {
         self.of(manifest.number).join(Path::new(&file.name).file_name().unwrap_or_default())
     }
 
     fn has_none(&self) -> CliError {
-        let advice = if self.path.join(MANIFEST).exists() {
+        let advice = if self.place.join(MANIFEST).read().is_ok() {
             "; name the directory that contains this one"
         } else {
             ""
         };
-        CliError::Failed(format!("{} has no finished backup{advice}", self.path.display()))
+        CliError::Failed(format!("{} has no finished backup{advice}", self.place))
     }
 
     /// The numbers of all backups, ascending.
     pub(super) fn numbers(&self) -> Result<Vec<u32>, CliError> {
-        let entries = fs::read_dir(&self.path).map_err(unusable(&self.path))?.flatten();
-        let number = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_prefix("backup-")?.parse().ok();
-        Ok(Vec::from_iter(entries.filter_map(number).collect::<BTreeSet<u32>>()))
+        let number = |name: String| name.strip_prefix("backup-")?.parse().ok();
+        Ok(Vec::from_iter(self.place.names()?.into_iter().filter_map(number).collect::<BTreeSet<u32>>()))
     }
 
     /// `None` if the backup was interrupted before it had written anything.
     pub(super) fn manifest_if_begun(&self, number: u32) -> Result<Option<Manifest>, CliError> {
-        let directory = self.of(number);
-        let is_new =
-            |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "manifest.new");
-        let is_empty = fs::read_dir(&directory).is_ok_and(|mut entries| entries.all(is_new));
+        let is_empty =
+            self.of(number).names()?.iter().all(|name| name == "manifest.new" || name.starts_with(RESERVED));
         if is_empty { Ok(None) } else { self.manifest(number).map(Some) }
     }
 
     pub(super) fn manifest(&self, number: u32) -> Result<Manifest, CliError> {
         let path = self.of(number).join(MANIFEST);
-        let whole: Value =
-            serde_json::from_slice(&read_whole(&path)?).map_err(|error| damaged(&path, error))?;
+        let whole: Value = serde_json::from_slice(&path.read()?).map_err(|error| damaged(&path, error))?;
         if whole["sha256"] != sha256(whole["backup"].to_string().as_bytes()) {
             return Err(damaged(&path, "it does not have its checksum"));
         }
         if [FORMAT, LATER_FORMAT].iter().all(|format| whole["backup"]["format"] != *format) {
-            return Err(unusable(&path)("a later release has written it; use that one"));
+            return Err(path.unusable("a later release has written it; use that one"));
         }
 
         let manifest = Manifest::deserialize(&whole["backup"]).map_err(|error| damaged(&path, error))?;
@@ -243,31 +248,28 @@ impl Directory {
     /// Makes an empty directory for a backup, in place of one that was not finished.
     pub(super) fn begin(&self, manifest: &Manifest) -> Result<(), CliError> {
         let directory = self.of(manifest.number);
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(unusable(&directory))?;
-        self.save(manifest)?;
-
-        for entry in fs::read_dir(&directory).map_err(unusable(&directory))?.flatten() {
-            if entry.file_name() != MANIFEST {
-                fs::remove_file(entry.path()).map_err(unusable(&entry.path()))?;
+        if directory.is_in_bucket() {
+            // Of two commands that take the same number, at least one sees the other's file.
+            let own = format!("{RESERVED}{}", random_name());
+            directory.join(&own).write("")?;
+            if directory.names()?.iter().any(|name| *name != own) {
+                return Err(directory.unusable("another backup is being written there"));
             }
+            return self.save(manifest);
         }
-        File::open(&self.path).and_then(|all| all.sync_all()).map_err(unusable(&self.path))
+
+        self.save(manifest)?;
+        directory.remove_files(directory.names()?.into_iter().filter(|name| name != MANIFEST))
     }
 
     pub(super) fn save(&self, manifest: &Manifest) -> Result<(), CliError> {
-        let directory = self.of(manifest.number);
-        let new = directory.join("manifest.new");
         let whole = json!({ "sha256": sha256(json!(manifest).to_string().as_bytes()), "backup": manifest });
-        write_whole(&new, format!("{whole:#}\n").as_bytes())?;
-
-        let replace =
-            || fs::rename(&new, directory.join(MANIFEST)).and_then(|()| File::open(&directory)?.sync_all());
-        replace().map_err(unusable(&new))
+        self.of(manifest.number).join(MANIFEST).write(format!("{whole:#}\n"))
     }
 
     pub(super) fn save_metadata(&self, manifest: &mut Manifest, entries: &[Entry]) -> Result<(), CliError> {
         let text = format!("{:#}\n", json!(entries));
-        write_whole(&self.of(manifest.number).join(METADATA), text.as_bytes())?;
+        self.of(manifest.number).join(METADATA).write(text.clone())?;
         manifest.metadata =
             Some(Stored { name: METADATA.into(), bytes: text.len() as u64, sha256: sha256(text.as_bytes()) });
         Ok(())
@@ -277,7 +279,7 @@ impl Directory {
         let Some(file) = &manifest.metadata else { return Ok(Vec::new()) };
         let path = self.file(manifest, file);
         check(&path, file)?;
-        serde_json::from_slice(&read_whole(&path)?).map_err(|error| damaged(&path, error))
+        serde_json::from_slice(&path.read()?).map_err(|error| damaged(&path, error))
     }
 
     /// Compares the files of some modules with their checksums.
@@ -291,18 +293,25 @@ impl Directory {
             manifest.modules.iter().filter(|(name, _)| is_needed(name)).flat_map(|(_, module)| &module.parts);
         for file in parts.map(|part| &part.file).chain(&manifest.metadata) {
             let path = self.file(manifest, file);
-            progress.show(|| format!("verifying {}", path.display()));
-            check(&path, file)?;
+            let name = (manifest.number, file.name.clone());
+            if !self.verified.borrow().contains(&name) {
+                progress.show(|| format!("verifying {path}"));
+                check(&path, file)?;
+                self.verified.borrow_mut().insert(name);
+            }
         }
         Ok(())
     }
 
     /// Finds missing and cut files without reading any.
     pub(super) fn check_sizes(&self, manifest: &Manifest) -> Result<(), CliError> {
-        let mut files = manifest.modules.values().flat_map(|module| &module.parts).map(|part| &part.file);
-        let wrong = files
-            .find(|file| !fs::metadata(self.file(manifest, file)).is_ok_and(|it| it.len() == file.bytes));
-        wrong.map_or(Ok(()), |file| Err(unusable(&self.file(manifest, file))("it is missing or cut")))
+        let sizes = BTreeMap::from_iter(
+            self.of(manifest.number).list()?.into_iter().map(|file| (file.name, file.bytes)),
+        );
+        let parts = manifest.modules.values().flat_map(|module| &module.parts).map(|part| &part.file);
+
+        let wrong = parts.chain(&manifest.metadata).find(|file| sizes.get(&file.name) != Some(&file.bytes));
+        wrong.map_or(Ok(()), |file| Err(self.file(manifest, file).unusable("it is missing or cut")))
     }
 
     /// Begins the next part of a module.
@@ -312,7 +321,7 @@ impl Directory {
         let name = format!("{plain}-{:06}.lz4", count + 1);
 
         let path = self.of(manifest.number).join(&name);
-        let file = File::create(&path).map_err(unusable(&path))?;
+        let file = path.upload()?;
         Ok(PartWriter {
             name,
             path,
@@ -345,24 +354,10 @@ impl Directory {
     }
 }
 
-pub(super) fn read_whole(path: &Path) -> Result<Vec<u8>, CliError> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(READ_BYTES_MAX as u64).read_to_end(&mut bytes))
-        .map_err(unusable(path))?;
-    Ok(bytes)
-}
-
-pub(super) fn write_whole(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
-    File::create(path)
-        .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
-        .map_err(unusable(path))
-}
-
-fn check(path: &Path, expected: &Stored) -> Result<(), CliError> {
-    let mut file = File::open(path).map_err(unusable(path))?;
+fn check(path: &Place, expected: &Stored) -> Result<(), CliError> {
+    let mut file = path.open()?;
     let (mut context, mut chunk, mut bytes) = (Context::new(&SHA256), vec![0; BLOCK_BYTES], 0);
-    while let count @ 1.. = file.read(&mut chunk).map_err(unusable(path))? {
+    while let count @ 1.. = file.read(&mut chunk).map_err(|error| path.failed(error))? {
         context.update(&chunk[..count]);
         bytes += count as u64;
     }
@@ -379,8 +374,8 @@ fn check(path: &Path, expected: &Stored) -> Result<(), CliError> {
 /// A part that is being written.
 pub(super) struct PartWriter {
     name: String,
-    path: PathBuf,
-    file: File,
+    path: Place,
+    file: Box<dyn Upload>,
     sha256: Context,
     block: Vec<u8>,
     pub(super) bytes: u64,
@@ -405,7 +400,7 @@ impl PartWriter {
         let compressed = lz4_flex::block::compress(&self.block);
         let sizes = [self.block.len(), compressed.len()].map(|size| (size as u32).to_be_bytes());
         for bytes in [sizes.as_flattened(), &compressed] {
-            self.file.write_all(bytes).map_err(unusable(&self.path))?;
+            self.file.write_all(bytes).map_err(|error| self.path.failed(error))?;
             self.sha256.update(bytes);
             self.bytes += bytes.len() as u64;
         }
@@ -415,7 +410,7 @@ impl PartWriter {
 
     pub(super) fn finish(mut self, through: &[u8]) -> Result<Part, CliError> {
         self.end_block()?;
-        self.file.sync_all().map_err(unusable(&self.path))?;
+        self.file.finish().map_err(|error| self.path.failed(error))?;
         let file = Stored { name: self.name, bytes: self.bytes, sha256: hex(self.sha256) };
         Ok(Part { file, items: self.items, through: STANDARD.encode(through) })
     }
@@ -423,14 +418,14 @@ impl PartWriter {
 
 /// The rows of one module in one backup.
 struct Layer {
-    files: VecDeque<PathBuf>,
-    open: Option<(PathBuf, File)>,
+    files: VecDeque<Place>,
+    open: Option<(Place, Box<dyn Read>)>,
     block: Bytes,
     head: Option<(Bytes, Bytes)>,
 }
 
 /// `None` at the end of the file.
-fn read_block(file: &mut File) -> io::Result<Option<Bytes>> {
+fn read_block(file: &mut dyn Read) -> io::Result<Option<Bytes>> {
     let mut sizes = [[0; 4]; 2];
     match file.read_exact(sizes.as_flattened_mut()) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -452,7 +447,7 @@ impl Layer {
         loop {
             let Some((path, file)) = &mut self.open else {
                 let Some(path) = self.files.pop_front() else { return Ok(self.head.take()) };
-                let file = File::open(&path).map_err(unusable(&path))?;
+                let file = path.open()?;
                 self.open = Some((path, file));
                 continue;
             };
@@ -460,7 +455,7 @@ impl Layer {
                 let row = rows::take(&mut self.block).ok_or_else(|| damaged(path, "a row is cut"))?;
                 return Ok(self.head.replace(row));
             }
-            match read_block(file).map_err(|error| damaged(path, error))? {
+            match read_block(file).map_err(|error| path.failed(error))? {
                 Some(block) => self.block = block,
                 None => self.open = None,
             }
@@ -501,6 +496,7 @@ mod tests {
         });
         let mut manifest = Manifest::deserialize(&released).unwrap();
         manifest.authority = Some("a".into());
+        manifest.entities.insert("accounts".into(), 1);
         manifest.missing.partitions.insert(1);
         assert_eq!(manifest.sha256(), sha256(released.to_string().as_bytes()));
     }

@@ -1,40 +1,66 @@
-//! `backup --follow`: adds a segment each second, takes full backups beside that, and removes what is too old.
+//! `backup --follow`: adds a segment each second, takes full backups beside that, verifies them, and removes what is
+//! too old.
 
-use super::archive::{Archive, Base, Head, Reach, Span, time};
-use super::files::{Directory, Manifest, sha256};
-use super::nodes::Nodes;
+mod job;
+pub(super) mod orders;
+mod watch;
+
+use super::archive::clock::{ArchiveClock, Stamp, TOLERANCE_MS};
+use super::archive::{Archive, Base, Head};
+use super::files::{Directory, Manifest, random_name, sha256};
+use super::nodes::{Nodes, client_of, post_once};
 use super::snapshots::SnapshotModule;
+use super::storage::Place;
 use super::taking::{contents, take};
-use super::{BackupArguments, JSON, announce, warn};
-use actix_rt::task::JoinHandle;
+use super::times::time;
+use super::{BackupArguments, JSON, RETRIED_FOR, announce, warn};
+use job::Job;
 use ringwork_cluster::backup::rows;
-use ringwork_platform::time::Clock;
-use ringwork_server::command::client::{CliError, write_line};
+use ringwork_platform::time::{Clock, Moment};
+use ringwork_server::command::client::{CliError, NodeClient};
+use ringwork_server::operate::backup::protocol::{ArchiveCursor, ArchiveOrder, StepTime, decode, encode};
 use ringwork_server::operate::backup::routes::Contents;
-use serde_json::{Value, json};
-use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 use std::time::Duration;
+use watch::Watch;
 
-const STEP_EVERY: Duration = Duration::from_secs(1);
-const FAILED_BASE_PAUSE_MS: u64 = 10_000;
+/// The pause after a failed full backup doubles each time.
+const BASE_BACKOFF_MIN: Duration = Duration::from_secs(10);
+const BASE_BACKOFF_MAX: Duration = Duration::from_secs(1800);
+
+/// The time for which the service was down counts for the retention only after it has run for so long. Until then it
+/// could be a wrong clock.
+const DOWNTIME_TRUSTED_AFTER: Duration = Duration::from_secs(3600);
 
 /// A full backup that is under way. It began before this segment of this span.
 struct Taking {
     span: u64,
     segment: u64,
-    task: JoinHandle<Result<Manifest, CliError>>,
+    job: Job<Manifest>,
 }
 
 struct Following<'a> {
     arguments: &'a BackupArguments,
     nodes: Nodes,
     route: String,
+    directory: Directory,
     archive: Archive,
-    clock: Clock,
+    watch: Watch,
+
+    own_clock: Clock,
+    started_at: Moment,
+    archive_clock: ArchiveClock,
+    do_clocks_differ: bool,
+    /// The time of the archive's last step before this service, and that of its last segment.
+    resumed_from: Stamp,
+    segments_until: Stamp,
+
     taking: Option<Taking>,
-    /// No full backup begins before this time.
-    paused_until_ms: u64,
+    /// No full backup begins before the service has run for so long.
+    paused_until: Duration,
+    base_backoff: Duration,
+    /// An operator's request has been taken, but its file could not be removed.
+    has_stale_request: bool,
 }
 
 /// The module that an archive can follow, and its route.
@@ -51,200 +77,327 @@ fn module_of(cluster: &Contents) -> Result<(String, String), CliError> {
     })
 }
 
-pub(super) async fn stop(arguments: &BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    // One that still runs would begin again.
-    let folder = Archive::folder(&arguments.directory);
-    let _lock = folder.exists().then(|| Directory::create(&folder)).transpose()?;
+/// The time of the call. This machine's clock overrules that of the asked node only if another node agrees with it.
+async fn agreed_time_ms(nodes: &Nodes, own_clock: &Clock, node_ms: Option<u64>) -> u64 {
+    let own_ms = own_clock.wall_ms();
+    let Some(node_ms) = node_ms.filter(|node_ms| node_ms.abs_diff(own_ms) > TOLERANCE_MS) else {
+        return own_ms;
+    };
 
-    let nodes = Nodes::new(&arguments.node.node, false)?;
-    let (_, route) = module_of(&nodes.insist(contents).await?)?;
-    nodes.post(&format!("{route}/stop"), JSON, Default::default()).await?;
-    write_line(
-        output,
-        if arguments.node.json { "{}" } else { "the cluster keeps no more changes for an archive" },
-    )
+    let time_of = async |client: NodeClient| {
+        tokio::time::timeout(Duration::from_millis(TOLERANCE_MS), contents(&client)).await.ok()?.ok()?.now_ms
+    };
+    let times = futures_util::future::join_all(nodes.all().into_iter().map(&time_of)).await;
+    if times.into_iter().flatten().any(|other_ms| other_ms.abs_diff(own_ms) <= TOLERANCE_MS) {
+        own_ms
+    } else {
+        node_ms
+    }
 }
 
-pub(super) async fn follow(arguments: &BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let (nodes, path) = (Nodes::new(&arguments.node.node, true)?, &arguments.directory);
+pub(super) async fn follow(
+    root: &Place,
+    arguments: &BackupArguments,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let nodes = Nodes::new(&arguments.node.node, true)?;
     let cluster = nodes.insist(contents).await?;
     let (module, route) = module_of(&cluster)?;
 
-    let _lock = Directory::create(&Archive::folder(path))?;
-    let archive = match Archive::open(path)? {
-        Some(archive) if archive.head.cluster == cluster.cluster => archive,
-        None if Directory::open(path)?.numbers()?.is_empty() => {
-            let id = sha256(&RandomState::new().hash_one(&cluster.cluster).to_be_bytes());
-            Archive::new(
-                path,
-                Head {
-                    id,
-                    cluster: cluster.cluster,
-                    module,
-                    begun_ms: Clock::system().wall_ms(),
-                    ..Head::default()
-                },
-            )
+    let own_clock = Clock::system();
+    let started_at = own_clock.moment();
+    let now_ms = agreed_time_ms(&nodes, &own_clock, cluster.now_ms).await;
+
+    let _lock = Archive::folder(root).lock()?;
+    let directory = Directory::open(root)?;
+    let is_empty = directory.numbers()?.is_empty();
+    match Archive::open(root)? {
+        Some(mut archive) if archive.head.cluster == cluster.cluster => {
+            orders::require_no_writer(root, &mut archive).await?
         }
+        None if is_empty => {}
         _ => {
             return Err(CliError::Failed(format!(
-                "{} has other backups, or is of another cluster; take a new directory",
-                path.display()
+                "{root} has other backups, or is of another cluster; take a new directory"
             )));
         }
-    };
+    }
+
+    let id = sha256(random_name().as_bytes());
+    let first_head =
+        Head { id, cluster: cluster.cluster, module, begun_ms: now_ms, asked_ms: now_ms, ..Head::default() };
+    let mut archive = Archive::take_over(root, first_head)?;
+    archive.head.interval_ms = Some(arguments.interval.as_millis() as u64);
+    archive.head.sources = nodes.addresses();
 
     let mut following = Following {
         arguments,
         nodes,
         route,
+        directory,
+        watch: Watch::new(root, &archive.head, arguments.verify_every),
+        own_clock,
+        started_at,
+        archive_clock: ArchiveClock::starting_at(now_ms),
+        do_clocks_differ: false,
+        resumed_from: archive.head.now(),
+        segments_until: Stamp::default(),
         archive,
-        clock: Clock::system(),
         taking: None,
-        paused_until_ms: 0,
+        paused_until: Duration::ZERO,
+        base_backoff: BASE_BACKOFF_MIN,
+        has_stale_request: false,
     };
-    following.remove_old()?;
-    following.archive.save()?;
+    following.resume().await?;
+
     loop {
-        let next = tokio::time::sleep(STEP_EVERY);
+        let next = tokio::time::sleep(arguments.interval);
         following.round(output).await?;
         next.await;
     }
 }
 
 impl Following<'_> {
-    async fn round(&mut self, output: &mut dyn Write) -> Result<(), CliError> {
-        // A base counts from the first cut that was asked for after its end.
-        let taken = self.taking.take_if(|taking| taking.task.is_finished());
-        while !self.step().await? {}
-        if let Some(taken) = taken {
-            self.add_base(taken, output).await?;
-            self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)?;
-        }
+    fn uptime(&self) -> Duration {
+        self.own_clock.moment().saturating_sub(self.started_at)
+    }
 
+    /// The pieces of an interrupted backup go first, because they may be what has filled the disk.
+    async fn resume(&mut self) -> Result<(), CliError> {
+        self.remove_unused();
+        self.remove_old()?;
+        self.save().await
+    }
+
+    async fn round(&mut self, output: &mut dyn Write) -> Result<(), CliError> {
+        let now = self.uptime();
+        self.watch.poll(&mut self.archive, now)?;
+
+        // A base counts from the first cut that was asked for after its end.
+        let result = self.taking.as_mut().and_then(|taking| taking.job.take_result());
+        let taken = match self.taking.take_if(|_| result.is_some()).zip(result) {
+            Some((taken, result)) => {
+                result.map(|manifest| (taken, manifest)).map_err(|error| self.give_up_base(&error)).ok()
+            }
+            None => None,
+        };
+        while !self.step().await? {}
+
+        if let Some((taken, manifest)) =
+            taken.filter(|(taken, _)| taken.span == self.archive.head.span.number)
+        {
+            self.add_base(&manifest, taken.segment)?;
+            announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await?;
+        }
         if self.taking.is_none() {
             self.remove_old()?;
-            self.begin_base();
+            self.begin_base()?;
         }
         Ok(())
     }
 
     /// Returns whether the cut is complete.
     async fn step(&mut self) -> Result<bool, CliError> {
-        let head = &mut self.archive.head;
-        if head.cursor["goal"].is_null() {
-            head.asked_ms = self.clock.wall_ms();
-        }
+        let head = &self.archive.head;
+        let until_ms = head.restorable_until_ms().min(self.watch.readable_until_ms());
+        let order = encode(&ArchiveOrder {
+            archive: head.id.clone(),
+            cluster: head.cluster.clone(),
+            until_ms,
+            cursor: head.cursor.clone(),
+        });
 
-        // Until a span has a base, nothing of it can be restored, so the lag goes on.
-        let until_ms = head.spans().rev().find_map(Span::last).map_or(head.begun_ms, |last| last.at_ms);
-        let order = json!({ "archive": head.id, "cluster": head.cluster, "until_ms": until_ms, "cursor": head.cursor });
-        let mut changes = match self.nodes.post(&self.route, JSON, order.to_string().into()).await {
+        let uptime_ms = || self.uptime().as_millis() as u64;
+        let ask = async |client: &NodeClient| {
+            Ok((uptime_ms(), post_once(client, &self.route, JSON, order.clone()).await?))
+        };
+        let (sent_ms, mut changes) = match self.nodes.insist(ask).await {
             Err(CliError::Refused { code: Some(code), .. }) if code == "archive-gap" => {
-                warn(&format!(
-                    "the archive has a gap after {}: the logs were too long, or a group was recovered or put back. \
-                 It goes on with a full backup, and standbys have to begin anew",
-                    time(until_ms)
-                ));
-                let next = Span {
-                    number: head.span.number + 1,
-                    next_segment: head.span.next_segment,
-                    ..Span::default()
-                };
-                head.earlier
-                    .extend(Some(std::mem::replace(&mut head.span, next)).filter(|it| !it.bases.is_empty()));
-                head.cursor = Value::Null;
-                tokio::time::sleep(STEP_EVERY).await;
-                return self.archive.save().map(|()| false);
+                return self.add_gap().await.map(|()| false);
             }
             answer => answer?,
         };
+        let request = sent_ms..uptime_ms();
 
-        let cursor =
-            rows::take(&mut changes).and_then(|(_, cursor)| serde_json::from_slice::<Value>(&cursor).ok());
-        let garbled =
-            || CliError::Failed(format!("{} sent changes that cannot be read", self.nodes.current().url()));
-        let (cut, cursor) =
-            cursor.and_then(|cursor| Some((cursor["complete_cut"].as_u64()?, cursor))).ok_or_else(garbled)?;
+        let (node_time, cursor) = rows::take(&mut changes).unwrap_or_default();
+        let cursor: ArchiveCursor = decode(&cursor)?;
+        let node_time = (!node_time.is_empty()).then(|| decode(&node_time)).transpose()?;
+        let is_complete = cursor.goal.is_none();
+        let has_news = cursor.complete_cut != head.span.reach.cut || !changes.is_empty();
 
-        let (is_complete, has_news) =
-            (cursor["goal"].is_null(), cut != head.span.reach.cut || !changes.is_empty());
-        if is_complete {
-            head.span.reach = Reach { cut, until_ms: head.asked_ms, ended_ms: self.clock.wall_ms() };
+        self.compare_clocks(node_time, request.end - request.start);
+        // The first cut shows the clocks of the other nodes, if the asked one is behind them.
+        let own_ms = self.own_clock.wall_ms();
+        let is_first_cut = self.segments_until == Stamp::default()
+            && cursor.complete_cut != self.archive.head.span.reach.cut;
+        if is_first_cut && cursor.complete_cut.abs_diff(own_ms) <= TOLERANCE_MS {
+            self.archive_clock = ArchiveClock::starting_at(own_ms.saturating_sub(request.end));
         }
-        (head.span.is_final, head.cursor) = (is_complete && cursor["is_final"] == true, cursor);
-        if has_news {
-            self.archive.append(&changes)?;
-        }
-        self.archive.save().map(|()| is_complete)
-    }
-
-    fn ago_ms(&self, time: Duration) -> u64 {
-        self.clock.wall_ms().saturating_sub(time.as_millis().try_into().unwrap_or(u64::MAX))
-    }
-
-    fn begin_base(&mut self) {
-        let (span, due_ms) =
-            (&self.archive.head.span, self.ago_ms(self.arguments.full_every.min(self.arguments.keep)));
-        let is_there = |base: &Base| {
-            let found = Directory::open(&self.arguments.directory)
-                .and_then(|it| it.check_sizes(&base.manifest(&it)?));
-            found.inspect_err(|error| warn(&format!("the archive needs a new full backup: {error}"))).is_ok()
-        };
-        if self.clock.wall_ms() < self.paused_until_ms
-            || span.bases.last().is_some_and(|base| base.from_ms > due_ms && is_there(base))
-        {
-            return;
+        let reading = self.archive_clock.read(request, node_time, own_ms);
+        let jump = self.archive.head.advance(cursor, &reading);
+        if let Some(jump) = jump {
+            warn(&format!(
+                "the cluster's time has jumped from {} to {}",
+                time(jump.from_ms),
+                time(jump.to.ms)
+            ));
         }
 
-        let (client, arguments) =
-            (self.nodes.current(), BackupArguments { full: true, ..self.arguments.clone() });
-        let task = actix_rt::spawn(async move { take(&client, &arguments).await });
-        self.taking = Some(Taking { span: span.number, segment: span.next_segment, task });
+        // If a copy lacks the last segments, only the times in the others tell which seconds it has.
+        let first_second = |base: &Base| Stamp { ms: base.from_ms.next_multiple_of(1000), ..base.from() };
+        let is_unproven =
+            self.archive.head.span.bases.last().is_some_and(|base| self.segments_until < first_second(base));
+        if has_news || is_unproven || jump.is_some() {
+            self.with_room(|archive| archive.append(&changes)).await?;
+            self.segments_until = self.archive.head.span.reach.until();
+        }
+        self.save().await.map(|()| is_complete)
     }
 
-    async fn add_base(&mut self, taken: Taking, output: &mut dyn Write) -> Result<(), CliError> {
-        let manifest = match taken.task.await.map_err(|error| CliError::Failed(error.to_string()))? {
-            Ok(_) if taken.span != self.archive.head.span.number => return Ok(()),
-            Ok(manifest) => manifest,
-            Err(error) => {
-                warn(&format!("a full backup has failed, and is tried again: {error}"));
-                self.paused_until_ms = self.clock.wall_ms() + FAILED_BASE_PAUSE_MS;
-                return Ok(());
+    async fn add_gap(&mut self) -> Result<(), CliError> {
+        warn(&format!(
+            "the archive has a gap after {}: the logs were too long, or a group was recovered or put back. \
+             It goes on with a full backup, and standbys have to begin anew",
+            time(self.archive.head.restorable_until_ms())
+        ));
+        self.archive.head.add_gap();
+
+        tokio::time::sleep(self.arguments.interval).await;
+        self.save().await
+    }
+
+    fn compare_clocks(&mut self, node: Option<StepTime>, request_ms: u64) {
+        let own_ms = self.own_clock.wall_ms();
+        let node_ms = node.map_or(own_ms, |node| node.ended_ms);
+
+        let differ = own_ms.abs_diff(node_ms) > TOLERANCE_MS + request_ms;
+        if !std::mem::replace(&mut self.do_clocks_differ, differ) && differ {
+            warn(&format!(
+                "a clock is wrong: this machine has {}, and {} has {}",
+                time(own_ms),
+                self.nodes.current().url(),
+                time(node_ms)
+            ));
+        }
+    }
+
+    async fn save(&mut self) -> Result<(), CliError> {
+        let control = self.with_room(Archive::save).await?;
+        self.has_stale_request &= control.is_full_requested();
+        if control.is_full_requested() && !self.has_stale_request {
+            self.archive.head.wanted_backup = self.archive.head.last_backup + 1;
+            self.paused_until = Duration::ZERO;
+
+            self.with_room(Archive::save).await?;
+            if let Err(error) = control.remove_request() {
+                warn(&format!(
+                    "further requests for a full backup are not seen until this one is removed: {error}"
+                ));
+                self.has_stale_request = true;
             }
-        };
-
-        let Span { bases, reach, .. } = &mut self.archive.head.span;
-        // Its number is used again if an earlier one was removed by hand.
-        bases.retain(|base| base.backup < manifest.number);
-        bases.push(Base {
-            backup: manifest.number,
-            sha256: manifest.sha256(),
-            segment: taken.segment,
-            cut: reach.cut,
-            from_ms: reach.ended_ms,
-        });
-        self.archive.save()?;
-        announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await
+        }
+        Ok(())
     }
 
-    /// The newest base stays, however old it is.
-    fn remove_old(&mut self) -> Result<(), CliError> {
-        let (kept_from_ms, head) = (self.ago_ms(self.arguments.keep), &mut self.archive.head);
-        let bases = |head: &Head| head.spans().map(|span| span.bases.len()).sum::<usize>();
-        let before = bases(head);
+    /// The changes matter more than a full backup, so one that has filled the disk is given up.
+    async fn with_room<T>(
+        &mut self,
+        write: impl Fn(&mut Archive) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let error = match write(&mut self.archive) {
+            Err(error) if !self.directory.place.is_in_bucket() => error,
+            result => return result,
+        };
 
-        head.earlier.retain(|span| span.reach.until_ms >= kept_from_ms || head.span.bases.is_empty());
-        for Span { bases, .. } in head.earlier.iter_mut().chain([&mut head.span]) {
-            bases.drain(..bases.iter().rposition(|base| base.from_ms <= kept_from_ms).unwrap_or(0));
+        // Its next write fails, too.
+        let Some(taking) = self.taking.take() else { return Err(error) };
+        if tokio::time::timeout(RETRIED_FOR, taking.job.ended()).await.is_err() {
+            return Err(error);
         }
-        if bases(head) == before {
+        self.directory.of(self.archive.head.last_backup).remove_folder()?;
+        self.give_up_base(&error);
+        write(&mut self.archive)
+    }
+
+    fn begin_base(&mut self) -> Result<(), CliError> {
+        let head = &self.archive.head;
+        let every = self.arguments.full_every.min(self.arguments.keep);
+        let is_enough = |base: &Base| {
+            base.is_intact() && base.backup >= head.wanted_backup && head.time_since(base.from()) < every
+        };
+        if self.uptime() < self.paused_until || head.span.bases.last().is_some_and(is_enough) {
+            return Ok(());
+        }
+
+        // A storage that damages each backup must not be filled with them.
+        if head.span.bases.last().is_some_and(|base| !base.is_intact()) {
+            warn("taking a full backup, so that the archive can be restored again");
+            self.back_off();
+        }
+
+        let number = self.directory.numbers()?.into_iter().fold(self.archive.head.last_backup, u32::max) + 1;
+        self.archive.head.last_backup = number;
+        self.archive.save()?;
+
+        let url = self.nodes.current().url().to_owned();
+        let root = self.directory.place.clone();
+        let arguments = self.arguments.clone();
+        let job = Job::start("full-backup", move || {
+            actix_rt::System::new()
+                .block_on(async { take(&client_of(&url)?, &root, &arguments, Some(number)).await })
+        })?;
+
+        let span = &self.archive.head.span;
+        self.taking = Some(Taking { span: span.number, segment: span.next_segment, job });
+        Ok(())
+    }
+
+    fn back_off(&mut self) {
+        if self.uptime() > self.paused_until + BASE_BACKOFF_MAX {
+            self.base_backoff = BASE_BACKOFF_MIN;
+        }
+        self.paused_until = self.uptime() + self.base_backoff;
+        self.base_backoff = BASE_BACKOFF_MAX.min(2 * self.base_backoff);
+    }
+
+    fn give_up_base(&mut self, error: &CliError) {
+        warn(&format!("a full backup has failed, and is tried again: {error}"));
+        self.back_off();
+        self.remove_unused();
+    }
+
+    fn add_base(&mut self, manifest: &Manifest, segment: u64) -> Result<(), CliError> {
+        if self.archive.head.span.bases.last().is_none_or(Base::is_intact) {
+            self.base_backoff = BASE_BACKOFF_MIN;
+        }
+        self.archive.head.add_base(manifest.number, manifest.sha256(), segment);
+        self.archive.save_with_copy()?;
+
+        self.watch.read_soon();
+        self.remove_unused();
+        Ok(())
+    }
+
+    /// A file that cannot be removed only costs space, so the archive goes on.
+    fn remove_unused(&self) {
+        if let Err(error) = self.archive.remove_unused(&self.directory) {
+            warn(&format!("old files cannot be removed: {error}"));
+        }
+    }
+
+    fn remove_old(&mut self) -> Result<(), CliError> {
+        let mut keep = self.arguments.keep;
+        if self.uptime() < DOWNTIME_TRUSTED_AFTER.min(keep) {
+            let downtime = self.archive.head.time_since(self.resumed_from).saturating_sub(self.uptime());
+            keep = keep.saturating_add(downtime);
+        }
+        if !self.archive.head.expire(keep) {
             return Ok(());
         }
 
         // On a full disk, the head can only be written afterwards.
-        let saved = self.archive.save();
-        self.archive.remove_unused(&Directory::open(&self.arguments.directory)?)?;
-        saved.or_else(|_| self.archive.save())
+        let saved = self.archive.save_with_copy();
+        self.remove_unused();
+        saved.or_else(|_| self.archive.save_with_copy()).map(drop)
     }
 }

@@ -4,6 +4,9 @@ use super::{Patience, RETRIED_FOR, RETRY_PAUSE, warn};
 use awc::http::Method;
 use bytes::Bytes;
 use ringwork_server::command::client::{CliError, NodeClient};
+use ringwork_server::operate::backup::protocol::{decode, encode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ pub(super) struct Nodes {
     retried_for: Duration,
 }
 
-fn client_of(url: &str) -> Result<NodeClient, CliError> {
+pub(super) fn client_of(url: &str) -> Result<NodeClient, CliError> {
     Ok(NodeClient::new(url)?.for_large_items().with_answer_timeout(super::ANSWER_TIMEOUT))
 }
 
@@ -63,6 +66,20 @@ impl Nodes {
         self.clients[self.failures.get() % self.clients.len()].borrow().clone()
     }
 
+    pub(super) fn all(&self) -> Vec<NodeClient> {
+        self.clients.iter().map(|client| client.borrow().clone()).collect()
+    }
+
+    /// Their hosts and ports.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        let address = |client: &RefCell<NodeClient>| {
+            let url: awc::http::Uri = client.borrow().url().parse().ok()?;
+            let usual_port = if url.scheme_str() == Some("https") { 443 } else { 80 };
+            Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(usual_port)))
+        };
+        self.clients.iter().filter_map(address).collect()
+    }
+
     /// A service runs for longer than a certificate is valid.
     fn read_certificates_again(&self) {
         for client in &self.clients {
@@ -99,6 +116,14 @@ impl Nodes {
                 result => return result,
             }
         }
+    }
+
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        order: &impl Serialize,
+    ) -> Result<T, CliError> {
+        decode(&self.post(path, super::JSON, encode(order)).await?)
     }
 
     pub(super) async fn post(&self, path: &str, content_type: &str, body: Bytes) -> Result<Bytes, CliError> {

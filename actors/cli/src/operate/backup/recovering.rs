@@ -1,7 +1,7 @@
 //! `restore --undelete` and `--rollback`: reads the cluster as a backup does, lets each module compare that with the
 //! backup, and sends the result as a restore does. The rules run in the command, so it has to know the modules.
 
-use super::archive::{Chosen, time};
+use super::archive::Chosen;
 use super::entries::{is_definition, prefixes};
 use super::export::metadata_of;
 use super::extract::{self, Extract, Repair};
@@ -10,8 +10,9 @@ use super::history::{self, Earlier};
 use super::links;
 use super::recovery_report::Report;
 use super::replicas::{Needed, Replicas};
-use super::restoring::{Batches, Wanted, send, wanted, warn_of_empty_parts};
+use super::restoring::{Batches, Wanted, refuse_empty_parts, send, wanted};
 use super::taking::contents;
+use super::times::time;
 use super::{RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -67,7 +68,7 @@ pub(super) async fn recover(
     let loaded = Settings::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?;
     let recoveries = modules.recoveries(&loaded.settings);
 
-    let chosen = Chosen::of(&arguments.directory, arguments.number, arguments.at)?;
+    let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let (mut part, only) =
         extract::Part::split(&arguments.only, &Vec::from_iter(chosen.manifest.modules.keys().cloned()))?;
     if chosen.later.is_some() && arguments.at.is_none() {
@@ -106,7 +107,12 @@ pub(super) async fn recover(
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
     chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut Progress::new()))?;
     warn_of_missing(&manifest.missing);
-    warn_of_empty_parts(&only.unwrap_or_default(), &directory, &chain, &modules, &metadata)?;
+
+    if arguments.only.len() > 1 {
+        let rolled_back = arguments.rollback.then_some(client);
+        refuse_empty_parts(rolled_back, &only.unwrap_or_default(), &directory, &chain, &modules, &metadata)
+            .await?;
+    }
 
     let at = later.filter(|_| extracted.is_some()).map(|(_, point)| time(point.at_ms));
     let recovering = Recovering {
@@ -165,6 +171,7 @@ impl<'a> Recovering<'a> {
         }
 
         // All that can be refused is refused before the first write.
+        let present = self.present_rows().await?;
         let mut deleted = self.deleted_definitions(&cluster, goal);
         cluster.metadata.extend_from_slice(&deleted);
         let parts = self.parts(&cluster)?;
@@ -221,7 +228,7 @@ impl<'a> Recovering<'a> {
             ));
         }
 
-        self.repair_extracted(&mut report, is_dry).await?;
+        self.repair_extracted(present.as_ref(), &mut report, is_dry).await?;
         if report.is_empty() && !self.arguments.only.is_empty() {
             let only = self.arguments.only.join(", ");
             return Err(CliError::Failed(format!("backup {} has no items of {only}", manifest.number)));
@@ -229,9 +236,23 @@ impl<'a> Recovering<'a> {
         Ok(report)
     }
 
-    async fn repair_extracted(&self, report: &mut Report, is_dry: bool) -> Result<(), CliError> {
-        let Some((part, saved)) = &self.extracted else { return Ok(()) };
-        let present = &part.of_cluster(self.client, false).await?;
+    /// The cluster's rows of a module that does not merge. An undelete only needs to know which keys exist.
+    async fn present_rows(&self) -> Result<Option<Extract>, CliError> {
+        let Some((part, saved)) = &self.extracted else { return Ok(None) };
+        let present = part.of_cluster(self.client, self.arguments.rollback).await?;
+
+        let searched = if self.arguments.rollback { &[saved, &present][..] } else { &[saved] };
+        part.require_matches(searched)?;
+        Ok(Some(present))
+    }
+
+    async fn repair_extracted(
+        &self,
+        present: Option<&Extract>,
+        report: &mut Report,
+        is_dry: bool,
+    ) -> Result<(), CliError> {
+        let Some(((part, saved), present)) = self.extracted.as_ref().zip(present) else { return Ok(()) };
         let repair =
             Repair { client: self.client, saved, present, is_rollback: self.arguments.rollback, is_dry };
 

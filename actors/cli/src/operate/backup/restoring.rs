@@ -1,13 +1,15 @@
 //! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
 
-use super::archive::{Chosen, time};
+use super::archive::Chosen;
 use super::entries::{Changes, is_portable};
 use super::extract::SnapshotRules;
 use super::files::{Directory, Layers, Manifest};
 use super::nodes::{Nodes, post_once};
+use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
 use super::standby::Standby;
 use super::taking::contents;
+use super::times::time;
 use super::{Patience, RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,6 +18,7 @@ use ringwork_cluster::backup::rows;
 use ringwork_http::security::SECURITY_REQUIRED;
 use ringwork_server::command::client::{CliError, NodeClient, percent_encode, printable};
 use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::protocol::RestoreOrder;
 use ringwork_server::operate::backup::routes::{
     BINARY, Contents, ENTRIES_MAX, Entry, RESTORE_ITEMS, RESTORE_METADATA,
 };
@@ -124,7 +127,7 @@ pub(super) fn wanted<'a>(
 }
 
 pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
-    let chosen = Chosen::of(&arguments.directory, arguments.number, arguments.at)?;
+    let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let Chosen { directory, manifest, later } = &chosen;
     let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(manifest)?);
     let modules = Vec::from_iter(manifest.modules.keys().cloned());
@@ -171,7 +174,9 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     }
     changes.warnings.iter().for_each(|warning| warn(warning));
     warn_of_missing(&manifest.missing);
-    warn_of_empty_parts(&arguments.only, directory, &chain, &modules, &metadata)?;
+    if arguments.only.len() > 1 {
+        refuse_empty_parts(None, &arguments.only, directory, &chain, &modules, &metadata).await?;
+    }
     warn_of_limits(manifest, &metadata, &cluster, arguments.only.is_empty());
 
     wanted.prefixes.retain(|(module, _)| later.is_none() || SnapshotModule::of(module).is_none());
@@ -186,8 +191,8 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     let of_snapshots = wanted.prefixes.iter().filter_map(|(module, _)| SnapshotModule::of(module));
     for module in of_snapshots.clone() {
-        module.check_format(client, manifest).await?;
-        module.restore_step(client, manifest, "begin").await?;
+        module.check(client, manifest).await?;
+        module.restore_step(client, RestoreOrder::Begin(manifest.sha256())).await?;
     }
 
     send_entries(client, &changes).await?;
@@ -221,7 +226,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     }
 
     for module in of_snapshots {
-        module.restore_step(client, manifest, "finish").await?;
+        module.restore_step(client, RestoreOrder::Finish(manifest.sha256())).await?;
     }
     if let Some((mut standby, point)) = standby {
         restored.at = Some(time(standby.finish(Some(point)).await?));
@@ -240,21 +245,39 @@ fn has_items(
     Ok(directory.items(chain, module, prefix)?.next()?.is_some_and(|(key, _)| key.starts_with(prefix)))
 }
 
-/// A mistyped `--only` must not go unnoticed beside a right one.
-pub(super) fn warn_of_empty_parts(
+async fn cluster_has_items(client: &NodeClient, module: &str, prefix: &[u8]) -> Result<bool, CliError> {
+    let progress = &mut Progress::new();
+    let cluster = contents(client).await?;
+
+    let from = Bytes::copy_from_slice(prefix);
+    let mut replicas =
+        Replicas::open(client, &cluster, module, from, Default::default(), Needed::All, progress).await?;
+    Ok(replicas.next(progress).await?.is_some_and(|(key, _)| key.starts_with(prefix)))
+}
+
+/// A mistyped `--only` must not go unnoticed beside a right one. A part that is rolled back may also match in
+/// the cluster alone.
+pub(super) async fn refuse_empty_parts(
+    rolled_back: Option<&NodeClient>,
     only: &[String],
     directory: &Directory,
     chain: &[Manifest],
     modules: &[String],
     metadata: &[Entry],
 ) -> Result<(), CliError> {
-    for part in only.iter().filter(|_| only.len() > 1) {
+    for part in only {
         let mut is_empty = true;
         for (module, prefix) in wanted(std::slice::from_ref(part), modules, metadata)?.prefixes {
             is_empty &= !has_items(directory, chain, module, &prefix)?;
+            if let Some(client) = rolled_back.filter(|_| is_empty) {
+                is_empty = !cluster_has_items(client, module, &prefix).await?;
+            }
         }
         if is_empty {
-            warn(&format!("the backup has no items of {}", printable(part)));
+            return Err(CliError::Failed(format!(
+                "the backup has no items of {}; nothing was changed",
+                printable(part)
+            )));
         }
     }
     Ok(())

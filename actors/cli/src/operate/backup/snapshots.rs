@@ -3,14 +3,20 @@
 
 use super::extract::SnapshotRules;
 use super::files::{LATER_FORMAT, Manifest};
-use super::restoring::send;
+use super::restoring::post;
 use super::{Patience, warn};
 use crate::operate::cluster::understood;
 use ringwork_cluster::backup::SNAPSHOT_MARK;
 use ringwork_core::module::vnode::is_service_name;
-use ringwork_server::command::client::{CliError, NodeClient};
+use ringwork_server::command::client::{CliError, NodeClient, printable};
 use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::protocol::{
+    EntityVersions, RestoreAnswer, RestoreOrder, TakenSnapshot, decode, encode,
+};
 use serde_json::json;
+use std::time::Duration;
+
+const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 
 /// A module that needs a snapshot. It serves `/admin/backup/NAME` and `/admin/restore/NAME`.
 #[derive(Clone, Copy)]
@@ -26,19 +32,25 @@ impl<'a> SnapshotModule<'a> {
         module.strip_prefix(SNAPSHOT_MARK).filter(|name| is_service_name(name)).map(|name| Self { name })
     }
 
-    /// Takes a snapshot, and returns the name under which it is read.
+    /// Takes a snapshot. The nodes keep only a few, so it has to be released.
     pub(super) async fn snapshot(
         self,
         client: &NodeClient,
         progress: &mut Progress,
-    ) -> Result<String, CliError> {
+    ) -> Result<TakenSnapshot, CliError> {
         let mut patience = Patience::new();
         loop {
             match client.post(&format!("/admin/backup/{}", self.name), None).await {
-                Ok(answer) => return Ok(self.at(&understood::<String>(&answer["snapshot"], client.url())?)),
+                Ok(answer) => return understood(&answer, client.url()),
                 Err(error) => patience.wait(error, progress).await?,
             }
         }
+    }
+
+    /// If this fails, as at nodes of earlier releases, the snapshot expires by itself.
+    pub(super) async fn release(self, client: &NodeClient, taken: &TakenSnapshot) {
+        let path = format!("/admin/backup/{}/release", self.name);
+        let _ = tokio::time::timeout(RELEASE_WITHIN, client.post(&path, Some(&json!(taken)))).await;
     }
 
     /// The name under which the items of a backup are restored.
@@ -46,34 +58,62 @@ impl<'a> SnapshotModule<'a> {
         self.at(&manifest.sha256())
     }
 
-    /// Refuses a backup that the cluster could only restore in part.
-    pub(super) async fn check_format(self, client: &NodeClient, manifest: &Manifest) -> Result<(), CliError> {
-        if manifest.format < LATER_FORMAT {
-            return Ok(());
-        }
-        self.restore_step(client, manifest, "check").await.map_err(|error| match error {
+    /// Refuses a backup that the cluster could only restore in part, and warns of entities that it cannot serve.
+    pub(super) async fn check(self, client: &NodeClient, manifest: &Manifest) -> Result<(), CliError> {
+        let answer = if manifest.format < LATER_FORMAT {
+            // Every release can restore it, so a refusal of this step does not matter.
+            let order = json!(RestoreOrder::Check(manifest.sha256()));
+            let Ok(answer) = client.post(&self.restore_route(), Some(&order)).await else { return Ok(()) };
+            understood(&answer, client.url())
+        } else {
+            self.restore_step(client, RestoreOrder::Check(manifest.sha256())).await
+        };
+
+        match answer {
             // Earlier releases do not know this step.
-            CliError::Refused { status: 400, .. } => CliError::Failed(format!(
+            Err(CliError::Refused { status: 400, .. }) => Err(CliError::Failed(format!(
                 "the {} of this backup need a newer release of ringwork; upgrade the cluster first",
                 self.name
-            )),
-            error => error,
-        })
+            ))),
+            answer => answer.map(|answer| warn_of_other_program(&manifest.entities, &answer)),
+        }
+    }
+
+    pub(super) fn restore_route(self) -> String {
+        format!("/admin/restore/{}", self.name)
     }
 
     /// Between the steps `begin` and `finish`, the module refuses calls.
     pub(super) async fn restore_step(
         self,
         client: &NodeClient,
-        manifest: &Manifest,
-        step: &str,
-    ) -> Result<(), CliError> {
-        let body = json!({ "step": step, "backup": manifest.sha256() }).to_string();
-        send(client, &format!("/admin/restore/{}", self.name), "application/json", body.into()).await
+        order: RestoreOrder,
+    ) -> Result<RestoreAnswer, CliError> {
+        decode(&post(client, &self.restore_route(), super::JSON, encode(&order)).await?)
     }
 
-    fn at(self, id: &str) -> String {
+    /// The name under which the nodes know the module in a snapshot or a restore.
+    pub(super) fn at(self, id: &str) -> String {
         format!("{SNAPSHOT_MARK}{}@{id}", self.name)
+    }
+}
+
+/// Names the entities of a backup that the restored cluster will store, but cannot serve.
+pub(super) fn warn_of_other_program(saved: &EntityVersions, cluster: &RestoreAnswer) {
+    let Some(present) = &cluster.entities else { return };
+
+    for (name, saved_version) in saved {
+        let difference = match present.get(name) {
+            None => "does not have it".to_owned(),
+            Some(version) if version < saved_version => {
+                format!("has only version {version} of it, not {saved_version}")
+            }
+            Some(_) => continue,
+        };
+        warn(&printable(&format!(
+            "the backup is of another program, which has the entity {name}. The cluster's program {difference}, so \
+             its keys are restored, but cannot be served"
+        )));
     }
 }
 

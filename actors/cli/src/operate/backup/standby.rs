@@ -1,26 +1,26 @@
 //! Restores from an archive: sends a base, and then the changes up to a cut. The cluster stores how far that is, so any
 //! later command can go on, follow further, or let it serve.
 
-use super::archive::{Archive, Base, Point, Reach, Span, lacks_archive, time};
+pub(super) mod failover;
+
+use super::archive::{Archive, Base, Link, Point, Reach, Span};
 use super::files::Directory;
 use super::nodes::Nodes;
-use super::snapshots::SnapshotModule;
-use super::{JSON, RestoreArguments, warn};
+use super::snapshots::{SnapshotModule, warn_of_other_program};
+use super::storage::is_unavailable;
+use super::times::time;
 use bytes::Bytes;
 use ringwork_cluster::backup::rows;
-use ringwork_server::command::client::{CliError, json_line, query_string, write_line};
+use ringwork_server::command::client::{CliError, query_string};
 use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::protocol::{self, RestoreAnswer, RestoreOrder, StandbyOrder, decode};
 use ringwork_server::operate::backup::routes::BINARY;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use std::io::Write;
-use std::time::Duration;
+use serde_json::json;
 
 /// nginx takes 1 MiB by default.
 const BATCH_BYTES: usize = 1_000_000;
-const POLL: Duration = Duration::from_millis(100);
-/// An archive learns within so many that its source is closed.
-const CLOSING_POLLS: usize = 25;
+
 /// An interrupted command repeats about so many.
 const SEGMENTS_AT_A_TIME: u64 = 300;
 
@@ -37,6 +37,28 @@ struct Applied {
     at_ms: u64,
     /// The time that `--at` has named. What follows may be the accident.
     chosen_ms: Option<u64>,
+    /// The history that its rows come from. Release 0.2.0 does not record it.
+    seen: Option<Link>,
+}
+
+impl Applied {
+    fn before(span: u64, base: Base) -> Self {
+        Self {
+            span,
+            segment: base.segment,
+            cut: 0,
+            goal: base.cut,
+            at_ms: base.from_ms,
+            chosen_ms: None,
+            seen: None,
+            base: Some(base),
+        }
+    }
+
+    /// To be called before any row of that history is sent.
+    fn see(&mut self, link: Option<Link>) {
+        self.seen = self.seen.take().into_iter().chain(link).max_by_key(|link| link.next_segment);
+    }
 }
 
 pub(super) struct Standby<'a> {
@@ -66,77 +88,76 @@ impl<'a> Standby<'a> {
         point: &Point,
         may_be_finished: bool,
     ) -> Result<Self, CliError> {
-        let unreadable = || {
-            CliError::Failed("the state of the standby cannot be read; is it of a later release?".to_owned())
-        };
-        let route = format!(
-            "/admin/restore/{}",
-            SnapshotModule::of(&archive.head.module).ok_or_else(unreadable)?.name
-        );
+        let module = SnapshotModule::of(&archive.head.module);
+        let route = module
+            .ok_or_else(|| directory.place.unusable("a later release has written it; use that one"))?
+            .restore_route();
         let id = archive.head.id.clone();
-        let step = async |step| {
-            nodes.post(&route, JSON, json!({ "step": step, "backup": id }).to_string().into()).await
-        };
-        step("follow").await?;
+
+        // A base that cannot be read is reported when it is needed.
+        let cluster = nodes.ask(&route, &RestoreOrder::Follow(id.clone())).await?;
+        if let Ok(manifest) = point.base.manifest(directory) {
+            warn_of_other_program(&manifest.entities, &cluster);
+        }
 
         // A standby that is finished has entities, too.
-        let begun = match step("begin").await {
+        let begun = match nodes.ask::<RestoreAnswer>(&route, &RestoreOrder::Begin(id.clone())).await {
             Err(error @ CliError::Refused { status: 409, .. }) if may_be_finished => Err(error),
             begun => Ok(begun?),
         };
-        let claimed =
-            nodes.post(&format!("{route}/standby"), JSON, json!({ "archive": id }).to_string().into()).await;
-        let claimed = claimed.map_err(|error| begun.err().unwrap_or(error))?;
+        let claimed = nodes
+            .ask(&format!("{route}/standby"), &StandbyOrder { archive: id.clone(), standby: None })
+            .await;
+        let protocol::Standby { turn: (command, _), progress, is_sealed, .. } =
+            claimed.map_err(|error| begun.err().unwrap_or(error))?;
 
-        let claimed: Value = serde_json::from_slice(&claimed).map_err(|_| unreadable())?;
-        let new = || {
-            let base @ Base { segment, cut: goal, from_ms: at_ms, .. } =
-                archive.intact_base(directory, point);
-            Ok(Applied { span: point.span, base: Some(base), segment, cut: 0, goal, at_ms, chosen_ms: None })
+        let is_new = progress.is_none();
+        let mut applied = match progress {
+            Some(progress) => decode(progress.as_bytes())?,
+            None => Applied::before(point.span, archive.intact_base(directory, point)?),
         };
-        let mut applied =
-            claimed["progress"].as_str().map_or_else(new, serde_json::from_str).map_err(|_| unreadable())?;
-
-        if let Some(at) =
-            applied.chosen_ms.filter(|_| !point.is_chosen && claimed["is_sealed"] != true).map(time)
-        {
+        if let Some(at) = applied.chosen_ms.filter(|_| !point.is_chosen && !is_sealed).map(time) {
             return Err(CliError::Failed(format!(
                 "a restore to {at} was interrupted here; run it again with --at"
             )));
         }
         applied.chosen_ms = point.is_chosen.then_some(point.at_ms);
 
-        let (turn, is_sealed) =
-            ((claimed["turn"][0].as_u64().ok_or_else(unreadable)?, 0), claimed["is_sealed"] == true);
-        Ok(Self {
+        let mut standby = Self {
             nodes,
             directory,
             archive,
             id,
             route,
-            turn,
+            turn: (command, 0),
             batch: Vec::new(),
             applied,
             is_sealed,
             is_closed: false,
             items: 0,
             progress: Progress::new(),
-        })
-    }
+        };
 
-    async fn post(&self, path: &str, body: Value) -> Result<(), CliError> {
-        self.nodes.post(&format!("{}{path}", self.route), JSON, body.to_string().into()).await.map(drop)
+        // However early this command fails, no later one may go past the chosen time unasked.
+        if is_new && point.is_chosen {
+            standby.note().await?;
+        }
+        Ok(standby)
     }
 
     /// Sends the batch, and stores the progress after it.
     async fn note(&mut self) -> Result<(), CliError> {
         self.flush().await?;
         self.turn.1 += 1;
-        let (Self { turn, is_sealed, .. }, progress) = (&self, json!(self.applied).to_string());
-        let standby = json!({
-            "turn": turn, "progress": progress, "until_ms": self.applied.at_ms, "is_sealed": is_sealed,
-        });
-        self.post("/standby", json!({ "archive": self.id, "standby": standby })).await
+
+        let standby = protocol::Standby {
+            turn: self.turn,
+            progress: Some(json!(self.applied).to_string()),
+            until_ms: Some(self.applied.at_ms),
+            is_sealed: self.is_sealed,
+        };
+        let order = StandbyOrder { archive: self.id.clone(), standby: Some(standby) };
+        self.nodes.ask::<protocol::Standby>(&format!("{}/standby", self.route), &order).await.map(drop)
     }
 
     async fn add(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
@@ -178,6 +199,7 @@ impl<'a> Standby<'a> {
             }
         }
         self.applied.base = None;
+        self.applied.see(base.link);
         self.note().await
     }
 
@@ -189,10 +211,12 @@ impl<'a> Standby<'a> {
             self.note().await?;
 
             let mut unfinished = None;
-            for number in segments {
-                let (changes, has_later) = self.archive.changes(number, &cuts)?;
-                unfinished = unfinished.or(has_later.then_some(number));
-                for (key, item) in changes {
+            let archive = self.archive.clone();
+            for segment in archive.segments(segments) {
+                let segment = segment?;
+                let changes = segment.changes(&cuts)?;
+                unfinished = unfinished.or(changes.has_later.then_some(segment.number));
+                for (key, item) in changes.rows {
                     self.add(&key, &item).await?;
                 }
             }
@@ -214,6 +238,17 @@ impl<'a> Standby<'a> {
         ))
     }
 
+    fn stopped_by(&self, error: CliError) -> CliError {
+        let has_whole_cut = self.applied.cut >= self.applied.goal;
+        if has_whole_cut && !is_unavailable(&error) { self.cannot_go_on(&error.to_string()) } else { error }
+    }
+
+    fn has_same_history(&self) -> Result<bool, CliError> {
+        let of_base = self.applied.base.as_ref().and_then(|base| base.link.as_ref());
+        let Some(seen) = self.applied.seen.as_ref().or(of_base) else { return Ok(true) };
+        self.archive.continues(seen).map_err(|error| self.stopped_by(error))
+    }
+
     async fn reach(&mut self, point: &Point) -> Result<(), CliError> {
         let oldest = self
             .archive
@@ -229,6 +264,11 @@ impl<'a> Standby<'a> {
             () if oldest.is_some_and(|it| it.segment > self.applied.segment) => {
                 return Err(self.cannot_go_on("the archive no longer has the next changes"));
             }
+            () if !self.has_same_history()? => {
+                return Err(self.cannot_go_on(
+                    "the archive was put back from an older copy, and does not continue this standby",
+                ));
+            }
             () if point.cut < self.applied.goal => {
                 return Err(CliError::Failed(
                     "this cluster is past that time; choose a later one, or an empty cluster".to_owned(),
@@ -242,13 +282,17 @@ impl<'a> Standby<'a> {
 
         // A damaged segment must not leave the cluster between two cuts, so each is checked before any of it is sent.
         let mut intact: Option<Reach> = None;
-        for number in self.applied.segment..point.end_segment {
-            let next = self.archive.segment(number).map(|(reach, _)| reach);
+        let archive = self.archive.clone();
+        let numbers = self.applied.segment..point.end_segment;
+        for (number, next) in numbers.clone().zip(archive.segments(numbers)) {
             if let Some(reach) = intact.filter(|_| next.is_err() || number.is_multiple_of(SEGMENTS_AT_A_TIME))
             {
                 self.send_changes(number, reach.cut.min(point.cut), reach.until_ms).await?;
             }
-            intact = Some(next?);
+
+            let next = next.map_err(|error| self.stopped_by(error))?;
+            intact = Some(next.reach);
+            self.applied.see(Some(next.link));
         }
         self.send_changes(point.end_segment, point.cut, point.at_ms).await
     }
@@ -268,10 +312,9 @@ impl<'a> Standby<'a> {
             self.note().await?;
         }
 
-        let finish = json!({ "step": "finish", "backup": self.id });
-        let answer = self.nodes.post(&self.route, JSON, finish.to_string().into()).await?;
-        self.is_closed =
-            serde_json::from_slice::<Value>(&answer).is_ok_and(|answer| answer["closed"] == true);
+        let answer: RestoreAnswer =
+            self.nodes.ask(&self.route, &RestoreOrder::Finish(self.id.clone())).await?;
+        self.is_closed = answer.closed == Some(true);
         Ok(self.applied.at_ms)
     }
 
@@ -287,37 +330,6 @@ impl<'a> Standby<'a> {
             Err(self.cannot_go_on("the archive has a gap"))
         }
     }
-
-    /// Follows for so many polls. If it `finishes`, it returns true as soon as it has all of a closed source.
-    async fn follow(&mut self, polls: usize, finishes: bool) -> Result<bool, CliError> {
-        // An archive that has ended does not know whether its source was opened again.
-        let known_ms = self.archive.head.span.reach.until_ms;
-        for _ in 0..if self.is_sealed { 0 } else { polls } {
-            self.archive.refresh()?;
-            let point = self.reach_end().await?;
-            if finishes && point.is_final && point.at_ms != known_ms {
-                return Ok(true);
-            }
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(false)
-    }
-}
-
-/// The newest state, without a look at its segments. A standby that has them does not read them again.
-async fn newest(arguments: &RestoreArguments) -> Result<(Archive, Point), CliError> {
-    let mut archive =
-        Archive::open(&arguments.directory)?.ok_or_else(|| lacks_archive(&arguments.directory))?;
-    if arguments.follow && archive.head.span.bases.is_empty() {
-        warn("waiting for the archive's full backup");
-        while archive.head.span.bases.is_empty() {
-            tokio::time::sleep(POLL).await;
-            archive.refresh()?;
-        }
-    }
-
-    let last = archive.head.spans().rev().find_map(Span::last).filter(|_| arguments.at.is_none());
-    last.map_or_else(|| archive.point(arguments.at), Ok).map(|point| (archive, point))
 }
 
 /// Says whether the entities serve after a restore to the time `at`.
@@ -326,50 +338,5 @@ pub(super) fn describe_outcome(at: &str, is_closed: bool) -> String {
         format!("the entities are as they were at {at}, but refuse calls until 'entities open'")
     } else {
         format!("the entities serve, as they were at {at}")
-    }
-}
-
-/// `restore` with `--follow`, `--finish` or both.
-pub(super) async fn run(
-    nodes: &Nodes,
-    arguments: &RestoreArguments,
-    output: &mut dyn Write,
-) -> Result<(), CliError> {
-    let (directory, (archive, point)) = (Directory::open(&arguments.directory)?, newest(arguments).await?);
-    let mut standby = Standby::claim(nodes, &directory, archive, &point, true).await?;
-
-    let was_sealed = standby.is_sealed;
-    if was_sealed && !arguments.finish {
-        return Err(CliError::Failed(
-"this cluster has been promoted, and follows the archive no longer. If that was interrupted, run --finish \
-             again. A new standby needs empty data directories".to_owned()));
-    }
-
-    let polls = match arguments.at {
-        Some(_) => 0,
-        None if arguments.follow => usize::MAX,
-        None => CLOSING_POLLS,
-    };
-    let is_whole = match standby.follow(polls, arguments.finish).await {
-        Err(error) if arguments.as_is => {
-            warn(&error.to_string());
-            false
-        }
-        followed => followed?,
-    };
-
-    let at = time(standby.finish(arguments.at.map(|_| &point)).await?);
-    let loss = if was_sealed {
-        "an earlier command has decided that"
-    } else if is_whole {
-        "the source is closed, and no call is lost"
-    } else {
-        "any later calls are lost; keep the source from serving"
-    };
-    let outcome = describe_outcome(&at, standby.is_closed);
-    drop(standby);
-    match arguments.node.json {
-        true => write_line(output, &json_line(&json!({ "at": at, "source_closed": is_whole }))),
-        false => write_line(output, &format!("{outcome}; {loss}")),
     }
 }

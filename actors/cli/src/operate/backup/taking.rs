@@ -3,6 +3,8 @@
 use super::files::{Copies, Directory, FORMAT, LATER_FORMAT, Manifest, PartWriter};
 use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
+use super::storage::Place;
+use super::times::time;
 use super::{BackupArguments, warn};
 use crate::operate::cluster::understood;
 use bytes::Bytes;
@@ -12,10 +14,12 @@ use ringwork_server::command::client::{CliError, NodeClient};
 use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::backup::routes::{CONTENTS, Contents};
 use ringwork_server::operate::safety;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 /// A part ends at this size or after this time. An interrupted backup loses no more than that.
 const PART_BYTES: u64 = 64 * 1024 * 1024;
+/// A part for a bucket is in memory until it is complete.
+const BUCKET_PART_BYTES: u64 = 4 * 1024 * 1024;
 const PART_TIME: Duration = Duration::from_secs(5);
 /// A backup is full if it would need more earlier ones, because a restore reads them all at once.
 const CHAIN_MAX: usize = 100;
@@ -26,14 +30,25 @@ pub(super) async fn contents(client: &NodeClient) -> Result<Contents, CliError> 
     understood(&client.get(CONTENTS).await?, client.url())
 }
 
-/// Returns the manifest of the finished backup.
-pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Result<Manifest, CliError> {
+/// Returns the manifest of the finished backup. An archive chooses the number of its next base.
+pub(super) async fn take(
+    client: &NodeClient,
+    root: &Place,
+    arguments: &BackupArguments,
+    base_number: Option<u32>,
+) -> Result<Manifest, CliError> {
+    if arguments.resume && root.is_in_bucket() {
+        let why =
+            "a bucket cannot tell whether the other command has ended; run the backup again without --resume";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+
     let cluster = contents(client).await?;
-    let directory = Directory::create(&arguments.directory)?;
-    let manifest = if arguments.resume {
-        interrupted(&directory, &cluster)?
-    } else {
-        next(&directory, &cluster, arguments.full)?
+    let directory = Directory::create(root)?;
+    let manifest = match base_number {
+        Some(number) => begun(&cluster, number, None),
+        None if arguments.resume => interrupted(&directory, &cluster)?,
+        None => next(&directory, &cluster, arguments.full)?,
     };
 
     let mut progress = Progress::new();
@@ -55,7 +70,7 @@ pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Re
     };
     run.finish().await.map_err(|error| match error {
         CliError::Usage(_) | CliError::OutputClosed => error,
-        error if arguments.follow => error,
+        error if arguments.follow || root.is_in_bucket() => error,
         error => CliError::Failed(format!("{error}. The backup is not finished; continue it with --resume")),
     })?;
     Ok(run.manifest)
@@ -84,8 +99,14 @@ fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Mani
     // A damaged backup is neither replaced, nor in the way of a full one.
     let is_interrupted = last > 0
         && directory.manifest_if_begun(last).is_ok_and(|last| last.is_none_or(|last| !last.is_finished));
-    if is_interrupted {
+    let replaces_last = is_interrupted && !directory.place.is_in_bucket();
+    if replaces_last {
         warn(&format!("backup {last} was interrupted, and is begun again; --resume would have continued it"));
+    } else if is_interrupted {
+        warn(&format!(
+            "backup {last} is not finished; if its command has ended, delete {}",
+            directory.of(last)
+        ));
     }
 
     let base = if is_full { None } else { directory.last_finished()? };
@@ -93,17 +114,20 @@ fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Mani
         Some(base) if directory.chain(base.number)?.len() < CHAIN_MAX => Some(base),
         _ => None,
     };
-    let now = UNIX_EPOCH + Duration::from_millis(Clock::system().wall_ms());
-    Ok(Manifest {
+    Ok(begun(cluster, if replaces_last { last } else { last + 1 }, base.as_ref()))
+}
+
+fn begun(cluster: &Contents, number: u32, base: Option<&Manifest>) -> Manifest {
+    Manifest {
         format: FORMAT,
-        number: if is_interrupted { last } else { last + 1 },
-        base: base.as_ref().map(|base| base.number),
-        base_sha256: base.as_ref().map(Manifest::sha256),
+        number,
+        base: base.map(|base| base.number),
+        base_sha256: base.map(Manifest::sha256),
         cluster: cluster.cluster.clone(),
         authority: cluster.authority.clone(),
-        begun: humantime::format_rfc3339_seconds(now).to_string(),
+        begun: time(cluster.now_ms.unwrap_or_else(|| Clock::system().wall_ms())),
         ..Manifest::default()
-    })
+    }
 }
 
 struct BackupRun<'a> {
@@ -154,20 +178,35 @@ impl BackupRun<'_> {
     }
 
     async fn module(&mut self, service: &str) -> Result<(), CliError> {
-        let (source, needed) = if let Some(module) = SnapshotModule::of(service) {
-            // The parts of an interrupted run are of another snapshot.
-            self.manifest.modules.entry(service.to_owned()).or_default().parts.clear();
-            self.directory.save(&self.manifest)?;
-            match module.snapshot(self.client, &mut self.progress).await {
-                Err(error @ CliError::Refused { .. }) if self.allows_partial => {
-                    self.leave_out(service, format!("all {} are left out: {error}", module.name));
-                    return Ok(());
-                }
-                snapshot => (snapshot?, Needed::All),
-            }
-        } else {
-            (service.to_owned(), Needed::unless_partial(self.allows_partial))
+        let Some(module) = SnapshotModule::of(service) else {
+            return self.copy(service, service, Needed::unless_partial(self.allows_partial)).await;
         };
+
+        // The parts of an interrupted run are of another snapshot.
+        self.manifest.modules.entry(service.to_owned()).or_default().parts.clear();
+        self.save_progress()?;
+        let taken = match module.snapshot(self.client, &mut self.progress).await {
+            Err(error @ CliError::Refused { .. }) if self.allows_partial => {
+                self.leave_out(service, format!("all {} are left out: {error}", module.name));
+                return Ok(());
+            }
+            taken => taken?,
+        };
+        self.manifest.entities.clone_from(&taken.entities);
+
+        let copied = self.copy(service, &module.at(&taken.snapshot), Needed::All).await;
+        module.release(self.client, &taken).await;
+        copied
+    }
+
+    /// For `--resume`, which a bucket does not have.
+    fn save_progress(&self) -> Result<(), CliError> {
+        if self.directory.place.is_in_bucket() { Ok(()) } else { self.directory.save(&self.manifest) }
+    }
+
+    /// Copies a module, which the nodes know as `source`.
+    async fn copy(&mut self, service: &str, source: &str, needed: Needed) -> Result<(), CliError> {
+        let part_bytes = if self.directory.place.is_in_bucket() { BUCKET_PART_BYTES } else { PART_BYTES };
 
         // The least key after the last one has a zero byte more.
         let last_part = self.manifest.modules.get(service).and_then(|module| module.parts.last());
@@ -177,7 +216,7 @@ impl BackupRun<'_> {
         let mut replicas = Replicas::open(
             self.client,
             self.cluster,
-            &source,
+            source,
             from,
             known_missing,
             needed,
@@ -209,7 +248,7 @@ impl BackupRun<'_> {
                 self.progress.show(|| format!("reading {service}: {} items so far", self.items));
                 self.progress.elapsed() > *begun + PART_TIME
             };
-            if is_late || writer.bytes >= PART_BYTES {
+            if is_late || writer.bytes >= part_bytes {
                 self.end_part(service, part.take().map(|(writer, _)| (writer, &through)), &replicas, false)?;
             }
 
@@ -234,6 +273,6 @@ impl BackupRun<'_> {
         module.parts.extend(part.map(|(writer, through)| writer.finish(through)).transpose()?);
         module.is_finished = is_last;
         self.manifest.missing.clone_from(&replicas.missing);
-        self.directory.save(&self.manifest)
+        self.save_progress()
     }
 }

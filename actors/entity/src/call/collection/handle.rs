@@ -32,7 +32,7 @@ pub(crate) struct Handle {
     pub(crate) first: u64,
     pub(crate) count: u64,
     pub(crate) bytes: u64,
-    /// Rises with each call that changes an element. So equal states have equal elements.
+    /// Rises with each call that changes an element. So within one history, equal states have equal elements.
     pub(crate) revision: u64,
     /// All elements have at least this version of the entity. One that has a higher version says so itself.
     pub(crate) version: u32,

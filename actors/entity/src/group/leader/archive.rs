@@ -4,7 +4,7 @@ use super::Leader;
 use super::pending::{Cuts, Deferred};
 use crate::call::protocol::{ArchiveTask, Fault, Lags, Peeked, Read, ReplyTo, encoded};
 use crate::error::EntityError;
-use crate::store::archive::Reader;
+use crate::store::archive::{Reader, leads_to};
 use crate::store::rows::{ARCHIVE, CLOSED, CUT};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, stored};
@@ -115,7 +115,7 @@ impl Leader {
 
     fn follows(&self, reader: &Reader) -> bool {
         let is_known = self.mode.rows.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
-        is_known && reader.place.leads_to(self.term)
+        is_known && leads_to(reader.place, self.term)
     }
 
     fn peek(&mut self, reader: Reader) -> Result<Peeked, EntityError> {

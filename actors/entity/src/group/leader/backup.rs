@@ -50,11 +50,16 @@ impl Leader {
 
     pub(super) fn restore(&mut self, backup: String, step: RestoreStep) -> Result<(), EntityError> {
         let is_finished = self.mode.progress_of(&backup);
+        let is_source = self.mode.rows.reader.as_ref().is_some_and(|reader| reader.archive == backup);
         let mut changes = Changes::new();
 
         match (step, is_finished) {
             // Calls may have changed the rows since, so a repeated restore leaves them alone.
             (_, Some(true)) | (RestoreStep::Check | RestoreStep::Begin, Some(false)) => return Ok(()),
+            (RestoreStep::Check | RestoreStep::Begin, None) if is_source => {
+                let why = "this cluster is the source of that archive; name a new one, or use --rollback";
+                return Err(EntityError::Wrong(why.to_owned()));
+            }
             (RestoreStep::Check | RestoreStep::Begin, None) if !self.is_empty()? => {
                 return Err(EntityError::Conflict);
             }

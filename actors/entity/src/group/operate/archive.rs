@@ -10,9 +10,9 @@ use crate::store::disk::GroupId;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
-use schemars::JsonSchema;
+use ringwork_server::operate::backup::protocol::ArchiveCursor;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,19 +20,6 @@ use std::time::Duration;
 const STEP_BYTES: usize = 8 * 1024 * 1024;
 const GROUPS_AT_A_TIME: usize = 16;
 const PAGE_WITHIN: Duration = Duration::from_secs(3);
-
-/// How far an archive is. It stores this with each step, and brings it to the next.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ArchiveCursor {
-    /// It has all entries below this cut.
-    pub(crate) complete_cut: u64,
-    /// All groups were closed before the last cut, so no call is missing once that is complete.
-    pub(crate) is_final: bool,
-    /// The cut that is being read, with the last index that each group has for it.
-    pub(crate) goal: Option<(u64, Vec<u64>)>,
-    /// Empty at the beginning.
-    places: Vec<LogPlace>,
-}
 
 async fn ask_all<T: DeserializeOwned>(
     caller: &Arc<Caller>,
@@ -79,87 +66,88 @@ async fn read(
     }
 }
 
-impl ArchiveCursor {
-    /// Returns the next rows, each group's in their order, with their cuts. [`EntityError::Conflict`] means a gap.
-    /// `until_ms` is the last time that the archive can restore.
-    pub(crate) async fn step(
-        mut self,
-        caller: &Arc<Caller>,
-        archive: &str,
-        until_ms: u64,
-    ) -> Result<(Self, Vec<(u64, Blob)>), EntityError> {
-        if self.places.is_empty() {
-            let begun: Vec<(Position, Config)> =
-                ask_all(caller, |_| ArchiveTask::Begin(archive.to_owned())).await?;
-            self.places.extend(begun.into_iter().map(|(Position { term, index }, _)| LogPlace {
-                term,
-                index,
-                cut: 0,
-            }));
-        }
-        if self.places.len() != caller.layout().await?.groups().len() {
-            return Err(EntityError::Conflict);
-        }
-        if self.goal.is_none() {
-            self.cut(caller, archive, until_ms).await?;
-        }
-        let Some((cut, indexes)) = self.goal.clone() else { return Ok((self, Vec::new())) };
+/// Returns the next rows, each group's in their order, with their cuts. [`EntityError::Conflict`] means a gap.
+/// `until_ms` is the last time that the archive can restore.
+pub(crate) async fn step(
+    mut cursor: ArchiveCursor,
+    caller: &Arc<Caller>,
+    archive: &str,
+    until_ms: u64,
+) -> Result<(ArchiveCursor, Vec<(u64, Blob)>), EntityError> {
+    if cursor.places.is_empty() {
+        let begun: Vec<(Position, Config)> =
+            ask_all(caller, |_| ArchiveTask::Begin(archive.to_owned())).await?;
+        cursor.places.extend(begun.into_iter().map(|(Position { term, index }, _)| LogPlace {
+            term,
+            index,
+            cut: 0,
+        }));
+    }
+    if cursor.places.len() != caller.layout().await?.groups().len() {
+        return Err(EntityError::Conflict);
+    }
+    if cursor.goal.is_none() {
+        make_cut(&mut cursor, caller, archive, until_ms).await?;
+    }
+    let Some((cut, indexes)) = cursor.goal.clone() else { return Ok((cursor, Vec::new())) };
 
-        let is_behind = |place: &LogPlace, index: &u64| place.index != *index;
-        let unread = (0..)
-            .zip(self.places.clone())
-            .zip(&indexes)
-            .filter(|((_, place), index)| is_behind(place, index));
-        let read_one = async |((group, place), index): (_, &u64)| {
-            read(caller, group, place, *index).await.map(|page| (group, page))
-        };
-        let (mut pages, mut rows, mut bytes) =
-            (stream::iter(unread).map(&read_one).buffered(GROUPS_AT_A_TIME), Vec::new(), 0);
-        while bytes < STEP_BYTES
-            && let Some((group, page)) = pages.try_next().await?
-        {
-            self.places[usize::from(group)] = page.last;
-            bytes += page.cuts.iter().map(|(_, rows)| rows.len()).sum::<usize>();
-            rows.extend(page.cuts);
-        }
-
-        if !self.places.iter().zip(&indexes).any(|(place, index)| is_behind(place, index)) {
-            (self.complete_cut, self.goal) = (cut, None);
-        }
-        Ok((self, rows))
+    let is_behind = |place: &LogPlace, index: &u64| place.index != *index;
+    let unread =
+        (0..).zip(cursor.places.clone()).zip(&indexes).filter(|((_, place), index)| is_behind(place, index));
+    let read_one = async |((group, place), index): (_, &u64)| {
+        read(caller, group, place, *index).await.map(|page| (group, page))
+    };
+    let (mut pages, mut rows, mut bytes) =
+        (stream::iter(unread).map(&read_one).buffered(GROUPS_AT_A_TIME), Vec::new(), 0);
+    while bytes < STEP_BYTES
+        && let Some((group, page)) = pages.try_next().await?
+    {
+        cursor.places[usize::from(group)] = page.last;
+        bytes += page.cuts.iter().map(|(_, rows)| rows.len()).sum::<usize>();
+        rows.extend(page.cuts);
     }
 
-    /// Sets the goal, unless nothing has changed.
-    async fn cut(&mut self, caller: &Arc<Caller>, archive: &str, until_ms: u64) -> Result<(), EntityError> {
-        let reader = |group: usize, cut| Reader {
-            archive: archive.to_owned(),
-            place: self.places[group],
-            cut,
-            until_ms,
-        };
-        let peeked: Vec<Peeked> =
-            ask_all(caller, |group| ArchiveTask::Peek(reader(group, self.complete_cut))).await?;
-        if peeked.contains(&Peeked::Gap) {
-            return Err(EntityError::Conflict);
-        }
-        self.is_final = peeked.iter().all(|it| matches!(it, Peeked::Follows { is_closed: true, .. }));
-        if !peeked.iter().any(|it| matches!(it, Peeked::Follows { has_changed: true, .. })) {
-            return Ok(());
-        }
-
-        // The replies have brought the cuts of all leaders, so each call that has ended is below this one.
-        let cut = caller.cut.raise(caller.cut.get() + 1);
-        let reached: Vec<(Position, Config)> =
-            ask_all(caller, |group| ArchiveTask::Cut(reader(group, cut))).await?;
-        let mut indexes = Vec::from_iter(reached.iter().map(|(position, _)| position.index));
-        if planted(Mutant::ApplyPartialCut) {
-            indexes
-                .iter_mut()
-                .zip(&self.places)
-                .step_by(2)
-                .for_each(|(index, place)| *index = place.index.midpoint(*index));
-        }
-        self.goal = Some((cut, indexes));
-        Ok(())
+    if !cursor.places.iter().zip(&indexes).any(|(place, index)| is_behind(place, index)) {
+        (cursor.complete_cut, cursor.goal) = (cut, None);
     }
+    Ok((cursor, rows))
+}
+
+/// Sets the goal, unless nothing has changed.
+async fn make_cut(
+    cursor: &mut ArchiveCursor,
+    caller: &Arc<Caller>,
+    archive: &str,
+    until_ms: u64,
+) -> Result<(), EntityError> {
+    let reader = |group: usize, cut| Reader {
+        archive: archive.to_owned(),
+        place: cursor.places[group],
+        cut,
+        until_ms,
+    };
+    let peeked: Vec<Peeked> =
+        ask_all(caller, |group| ArchiveTask::Peek(reader(group, cursor.complete_cut))).await?;
+    if peeked.contains(&Peeked::Gap) {
+        return Err(EntityError::Conflict);
+    }
+    cursor.is_final = peeked.iter().all(|it| matches!(it, Peeked::Follows { is_closed: true, .. }));
+    if !peeked.iter().any(|it| matches!(it, Peeked::Follows { has_changed: true, .. })) {
+        return Ok(());
+    }
+
+    // The replies have brought the cuts of all leaders, so each call that has ended is below this one.
+    let cut = caller.cut.raise(caller.cut.get() + 1);
+    let reached: Vec<(Position, Config)> =
+        ask_all(caller, |group| ArchiveTask::Cut(reader(group, cut))).await?;
+    let mut indexes = Vec::from_iter(reached.iter().map(|(position, _)| position.index));
+    if planted(Mutant::ApplyPartialCut) {
+        indexes
+            .iter_mut()
+            .zip(&cursor.places)
+            .step_by(2)
+            .for_each(|(index, place)| *index = place.index.midpoint(*index));
+    }
+    cursor.goal = Some((cut, indexes));
+    Ok(())
 }

@@ -11,6 +11,7 @@ use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT, is_backed_up};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use ringwork_cluster::backup::{Page, rows};
+use ringwork_cluster::context::condition::is_of_earlier_release;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
 use ringwork_platform::locks::locked;
@@ -36,8 +37,17 @@ pub(crate) async fn snapshot(local: &NodeState) -> Result<String, EntityError> {
     // If a group has no leader, the others need not hold their messages back.
     at_all(&local.caller, Task::Read(Read::Members)).await?;
     at_all(&local.caller, Task::Hold(id)).await?;
-    at_all(&local.caller, Task::Read(Read::Snapshot(id))).await?;
+    at_all(&local.caller, Task::Read(Read::Snapshot(id)))
+        .await
+        .inspect_err(|_| release(&local.caller, id))?;
     Ok(id.to_string())
+}
+
+/// Frees a snapshot. At members that miss this, or are too old to know the request, it expires by itself.
+pub(crate) fn release(caller: &Caller, id: u64) {
+    for node in caller.members().into_iter().filter(|node| !is_of_earlier_release(&caller.node, *node)) {
+        caller.send(node, Request::ReleaseSnapshot { id }, WITHIN, ReplyTo::default());
+    }
 }
 
 pub(crate) async fn read(

@@ -5,7 +5,7 @@ use crate::call::protocol::{Fault, LogPage, ReplyTo, encoded};
 use crate::error::EntityError;
 use crate::group::leader::EntryRows;
 use crate::raft::message::Entry;
-use crate::store::archive::LogPlace;
+use crate::store::archive::{LogPlace, leads_to};
 use crate::store::disk::{GroupId, Table, entry_key, parse};
 use crate::store::item::Item;
 use crate::store::rows::{CUT, between, is_backed_up};
@@ -55,7 +55,7 @@ impl GroupWorker {
             .groups
             .get(&group)
             .and_then(|it| it.replica.as_ref())
-            .filter(|it| it.contains(after.position()) && after.leads_to(it.term()));
+            .filter(|it| it.contains(after.into()) && leads_to(after, it.term()));
         let Some((replica, (_, logs))) = replica.zip(self.local.creation.get()) else {
             return reply.send(encoded(&None::<LogPage>));
         };

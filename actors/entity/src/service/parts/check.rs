@@ -15,6 +15,7 @@ use crate::call::method::Kind;
 use crate::store::rows::{COLLECTIONS, ELEMENT, JOB, NAMED_RECEIPT, QUEUED, RUNS, STATE, join};
 use report::Report;
 use ringwork_cli::operate::backup::extract::{Extract, Selection};
+use ringwork_cli::operate::backup::storage::{PathOrUrl, StorageArguments};
 use ringwork_platform::locks::locked;
 use ringwork_server::command::client::{CliError, NodeArguments};
 use ringwork_server::command::progress::Progress;
@@ -39,7 +40,7 @@ type Kinds = BTreeMap<&'static str, Kind>;
 pub(crate) struct Arguments {
     /// Read a directory of backups or an archive, not the cluster.
     #[arg(long, value_name = "DIR")]
-    from: Option<PathBuf>,
+    from: Option<PathOrUrl>,
     /// The backup to read; by default the latest data.
     #[arg(long, requires = "from")]
     number: Option<u32>,
@@ -59,6 +60,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "KEY=VALUE", value_parser = Override::from_assignment)]
     set: Vec<Override>,
     #[command(flatten)]
+    storage: StorageArguments,
+    #[command(flatten)]
     node: NodeArguments,
 }
 
@@ -72,11 +75,11 @@ fn selection() -> Selection {
 }
 
 pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let Arguments { from, number, strict, converted, limit, config, set, node } = arguments;
+    let Arguments { from, number, strict, converted, limit, config, set, storage, node } = arguments;
     let sources = Sources { file: config, environment: environment(std::env::vars_os()), overrides: set };
     let settings = Settings::load(&sources).map_err(failed)?.settings;
-    let extract = match &from {
-        Some(path) => Extract::of_backup(path, number, SERVICE, selection())?.0,
+    let extract = match &storage.place_if_given(from.as_deref())? {
+        Some(root) => Extract::of_backup(root, number, SERVICE, selection())?.0,
         None => Extract::of_cluster(node.client()?, SERVICE, selection()).await?,
     };
 

@@ -93,6 +93,24 @@ async fn prepare(
     Ok(RepairOrder { replacement: Some((address, random(), replacement)), ..order })
 }
 
+/// A state only counts the changes of its collections. After a restore, the same number can stand for other changes.
+fn have_equal_elements(
+    saved: &mut Keys<'_>,
+    present: &mut Keys<'_>,
+    address: &Address,
+) -> Result<bool, CliError> {
+    for prefix in saved.collections(address)?.into_iter().map(|id| address.element(id, &[])) {
+        loop {
+            match (saved.take(&prefix, false)?, present.take(&prefix, false)?) {
+                (None, None) => break,
+                (was, is) if was != is => return Ok(false),
+                _ => {}
+            }
+        }
+    }
+    Ok(true)
+}
+
 type Sent = (Finding, String, JoinHandle<Result<bool, CliError>>);
 
 /// Returns 1 if the program refuses this key. The others are repaired all the same.
@@ -111,6 +129,8 @@ async fn note((finding, name, task): Sent, found: &mut Found) -> Result<u64, Cli
 pub(super) async fn repair(repair: Repair<'_>, found: &mut Found) -> Result<(), CliError> {
     let (mut saved, mut present) = (Keys::of(repair.saved), Keys::of(repair.present));
     let (mut old, mut new, mut sent) = (saved.next_state()?, present.next_state()?, VecDeque::new());
+    // A reader only goes forward, and `saved` still needs the elements that are found to differ.
+    let mut compared = Keys::of(repair.saved);
     let mut refused = 0;
 
     while let Some(address) = [&old, &new].into_iter().flatten().map(|(address, _)| address).min().cloned() {
@@ -119,9 +139,10 @@ pub(super) async fn repair(repair: Repair<'_>, found: &mut Found) -> Result<(), 
         old = if was.is_some() { saved.next_state()? } else { old };
         new = if is.is_some() { present.next_state()? } else { new };
 
-        // Equal states have equal elements.
+        let is_equal =
+            was == is && (!repair.is_rollback || have_equal_elements(&mut compared, &mut present, &address)?);
         let (finding, writes) = match (&was, &is, repair.is_rollback) {
-            _ if was == is => (Finding::Untouched, false),
+            _ if is_equal => (Finding::Untouched, false),
             (_, None, _) => (Finding::Added, true),
             (None, _, true) => (Finding::Removed, true),
             (Some(_), _, true) => (Finding::Changed, true),
