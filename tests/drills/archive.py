@@ -87,9 +87,13 @@ def delayed(node: Node) -> str:
 
 
 class Archive:
-    def __init__(self, testbed: Testbed, urls: list[str]) -> None:
-        self.testbed, self.urls, self.path = testbed, urls, f"{testbed.directory}/archive{next(NAMES)}"
-        self.process = self.serve("backup", urls, "--full-every", "25s")
+    def __init__(self, testbed: Testbed, urls: list[str], path: str = "", options: tuple[str, ...] = ("--full-every", "25s")) -> None:
+        self.testbed = testbed
+        self.urls = urls
+        self.path = path or f"{testbed.directory}/archive{next(NAMES)}"
+        self.options = options
+
+        self.process = self.serve("backup", urls, *options)
         self.first_second = self.next_second()
 
     def serve(self, command: str, urls: list[str], *options: str) -> subprocess.Popen[bytes]:
@@ -99,7 +103,7 @@ class Archive:
     def interrupt(self, seconds: float) -> None:
         self.process.kill()
         time.sleep(seconds)
-        self.process = self.serve("backup", self.urls, "--full-every", "25s")
+        self.process = self.serve("backup", self.urls, *self.options)
 
     def covered(self) -> list[list[str]]:
         done = subprocess.run([self.testbed.program, "backup", self.path, "--verify", "--json"], capture_output=True, check=False)
