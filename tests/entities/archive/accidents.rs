@@ -141,6 +141,7 @@ fn commands_name_the_runs_and_the_entities_that_they_leave_out() {
     assert!(String::from_utf8(export.unwrap().stderr).unwrap().contains("runs of workflows (1)"));
 
     let (path, _service) = shop.archive("");
+    shop.refuses(&format!("export --from {path} --follow"), "none of its entities");
     assert!(warnings(&shop, &format!("export --from {path}")).contains("orders is left out"));
     assert!(
         warnings(&Site::new(8), &format!("restore {path}"))

@@ -237,7 +237,7 @@ impl Patience {
     }
 
     fn may_pass(error: &CliError) -> bool {
-        matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 503 | 504, .. })
+        matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 502 | 503 | 504, .. })
     }
 
     /// Waits before the next attempt, unless it is of no use.

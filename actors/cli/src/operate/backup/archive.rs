@@ -72,6 +72,8 @@ pub(crate) struct Archive {
     pub(super) head: Head,
     /// Whose head this is, if the archive is or was in a bucket.
     head_writer: Option<String>,
+    /// The last writer in a bucket, if the head from a directory is later than its head.
+    outdated_writer: Option<String>,
     /// A new writer is taking over, and may replace the last segment.
     pub(super) is_changing_hands: bool,
     reads_copy_of_head: bool,
@@ -88,6 +90,7 @@ impl Archive {
             folder: Self::folder(root),
             head,
             head_writer: None,
+            outdated_writer: None,
             is_changing_hands: false,
             reads_copy_of_head: false,
             saved_heads: 0,
@@ -103,7 +106,25 @@ impl Archive {
             |name: &str| name.len() == 6 && name.starts_with('0') && name.parse::<u32>().is_ok();
         let has_begun = archive.head_writer.is_some()
             || archive.folder.names()?.iter().any(|name| name == "head.json" || is_of_segments(name));
-        has_begun.then(|| archive.refresh().map(|()| archive)).transpose()
+        if !has_begun {
+            return Ok(None);
+        }
+        archive.refresh()?;
+
+        // An archive that was copied over another copy of itself has the heads of a directory and of a bucket.
+        if archive.head_writer.is_some() {
+            let [disk_head, _] = control::heads(&archive.folder, None);
+            match read_head(&disk_head) {
+                Ok(head) if head.now() > archive.head.now() => {
+                    warn(&format!("{root} has the heads of two copies; reading the later one, {disk_head}"));
+                    archive.outdated_writer = archive.head_writer.take();
+                    archive.head = head;
+                }
+                Err(error) if is_unavailable(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(Some(archive))
     }
 
     pub(super) fn require(root: &Place) -> Result<Self, CliError> {
@@ -116,9 +137,7 @@ impl Archive {
         let name = control.claim()?;
 
         let mut archive = Self::open(root)?.unwrap_or_else(|| Self::new(root, first_head));
-        if root.is_in_bucket() {
-            archive.head_writer = Some(name.clone());
-        }
+        archive.head_writer = root.is_in_bucket().then(|| name.clone());
 
         let first_segment = archive.head.span.next_segment;
         // A crash leaves one segment beyond the head. More are of a later history, which may have no other copy.
@@ -147,7 +166,9 @@ impl Archive {
         for _ in 0..HEAD_READS_MAX {
             let head = self.read_head_or_copy();
             let control = Control::read(&self.folder)?;
-            if control.newest_head() == self.head_writer.as_deref() {
+            let newest =
+                control.newest_head().filter(|writer| Some(*writer) != self.outdated_writer.as_deref());
+            if newest == self.head_writer.as_deref() {
                 // An upload that has timed out can still arrive, and replace a later head until the next step.
                 let head = head?;
                 let progress = |head: &Head| (head.span.next_segment, head.now());
@@ -161,13 +182,14 @@ impl Archive {
                 self.is_changing_hands = self.is_superseded(&control);
                 return Ok(());
             }
-            self.head_writer = control.newest_head().map(str::to_owned);
+            self.head_writer = newest.map(str::to_owned);
         }
         Err(self.folder.unusable("its writer keeps changing; run only one 'backup --follow'"))
     }
 
     fn is_superseded(&self, control: &Control) -> bool {
-        self.folder.is_in_bucket() && control.has_successor_of(self.head_writer.as_deref())
+        self.folder.is_in_bucket()
+            && control.has_successor_of(self.head_writer.as_deref().or(self.outdated_writer.as_deref()))
     }
 
     fn heads(&self) -> [Place; 2] {
@@ -183,7 +205,7 @@ impl Archive {
 
         let head = read_head(&copy).map_err(|_| {
             CliError::Failed(format!(
-                "{error}. Its copy cannot be read either. --number still restores a full backup"
+                "the archive has no usable head: {error}. --number still restores a full backup"
             ))
         })?;
         if !std::mem::replace(&mut self.reads_copy_of_head, true) {
@@ -229,6 +251,17 @@ impl Archive {
     pub(super) fn save_with_copy(&mut self) -> Result<Control, CliError> {
         self.saved_heads = 0;
         self.save()
+    }
+
+    /// After a move between a directory and a bucket, the old head must not stand in for a lost one.
+    pub(super) fn remove_moved_heads(&self) -> Result<(), CliError> {
+        debug_assert!(self.saved_heads > 0, "the new head is stored first");
+        if !self.folder.is_in_bucket() {
+            return Control::read(&self.folder)?.remove_writers();
+        }
+        self.folder.remove_files(
+            self.folder.names()?.iter().filter(|name| control::DISK_HEADS.contains(&name.as_str())),
+        )
     }
 
     /// Removes the files that the head no longer names. No backup may be under way.

@@ -206,6 +206,14 @@ impl Stream<'_> {
         let manifest = base.manifest(&directory)?;
         directory.verify(&manifest, |name| name == module, &mut Progress::new())?;
 
+        // A reset by the wrong program would empty the receiver.
+        let known = (self.part.rules.entities)();
+        if !manifest.entities.is_empty() && !manifest.entities.keys().any(|name| known.contains_key(name)) {
+            return Err(self
+                .root
+                .unusable("this program has none of its entities; use the cluster's program"));
+        }
+
         let mut state = State {
             mark: Mark { span: point.span, cut: 0, link, view: self.view() },
             mirror: Mirror::new()?,

@@ -113,9 +113,7 @@ pub(super) fn random_name() -> String {
 }
 
 fn damaged(file: &Place, how: impl Display) -> CliError {
-    CliError::Failed(format!(
-        "{file} is damaged: {how}. Use an earlier backup, or make a new one with --full"
-    ))
+    CliError::Failed(format!("{file} is damaged: {how}. Use another backup, or make a new one with --full"))
 }
 
 impl Manifest {

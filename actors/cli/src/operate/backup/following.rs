@@ -28,10 +28,6 @@ use watch::Watch;
 const BASE_BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BASE_BACKOFF_MAX: Duration = Duration::from_secs(1800);
 
-/// The time for which the service was down counts for the retention only after it has run for so long. Until then it
-/// could be a wrong clock.
-const DOWNTIME_TRUSTED_AFTER: Duration = Duration::from_secs(3600);
-
 /// A full backup that is under way. It began before this segment of this span.
 struct Taking {
     span: u64,
@@ -51,8 +47,7 @@ struct Following<'a> {
     started_at: Moment,
     archive_clock: ArchiveClock,
     do_clocks_differ: bool,
-    /// The time of the archive's last step before this service, and that of its last segment.
-    resumed_from: Stamp,
+    /// The time of the last segment that this service has written.
     segments_until: Stamp,
 
     taking: Option<Taking>,
@@ -140,7 +135,7 @@ pub(super) async fn follow(
         started_at,
         archive_clock: ArchiveClock::starting_at(now_ms),
         do_clocks_differ: false,
-        resumed_from: archive.head.now(),
+
         segments_until: Stamp::default(),
         archive,
         taking: None,
@@ -148,7 +143,7 @@ pub(super) async fn follow(
         base_backoff: BASE_BACKOFF_MIN,
         has_stale_request: false,
     };
-    following.resume().await?;
+    following.resume(now_ms).await?;
 
     loop {
         let next = tokio::time::sleep(arguments.interval);
@@ -163,10 +158,25 @@ impl Following<'_> {
     }
 
     /// The pieces of an interrupted backup go first, because they may be what has filled the disk.
-    async fn resume(&mut self) -> Result<(), CliError> {
+    async fn resume(&mut self, now_ms: u64) -> Result<(), CliError> {
         self.remove_unused();
-        self.remove_old()?;
-        self.save().await
+        self.remove_old(self.arguments.keep)?;
+
+        match self.save().await {
+            // The archive's time stands still while the disk is full, so nothing would ever expire.
+            Err(_) if !self.directory.place.is_in_bucket() => {
+                let downtime_ms =
+                    now_ms.min(self.own_clock.wall_ms()).saturating_sub(self.archive.head.asked_ms);
+                self.remove_old(self.arguments.keep.saturating_sub(Duration::from_millis(downtime_ms)))?;
+                self.save().await?;
+            }
+            saved => saved?,
+        }
+
+        if let Err(error) = self.archive.remove_moved_heads() {
+            warn(&format!("old files cannot be removed: {error}"));
+        }
+        Ok(())
     }
 
     async fn round(&mut self, output: &mut dyn Write) -> Result<(), CliError> {
@@ -190,7 +200,7 @@ impl Following<'_> {
             announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await?;
         }
         if self.taking.is_none() {
-            self.remove_old()?;
+            self.remove_old(self.arguments.keep)?;
             self.begin_base()?;
         }
         Ok(())
@@ -385,12 +395,7 @@ impl Following<'_> {
         }
     }
 
-    fn remove_old(&mut self) -> Result<(), CliError> {
-        let mut keep = self.arguments.keep;
-        if self.uptime() < DOWNTIME_TRUSTED_AFTER.min(keep) {
-            let downtime = self.archive.head.time_since(self.resumed_from).saturating_sub(self.uptime());
-            keep = keep.saturating_add(downtime);
-        }
+    fn remove_old(&mut self, keep: Duration) -> Result<(), CliError> {
         if !self.archive.head.expire(keep) {
             return Ok(());
         }

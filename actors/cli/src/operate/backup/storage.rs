@@ -78,15 +78,14 @@ pub(super) fn is_unavailable(error: &CliError) -> bool {
 impl StorageArguments {
     /// Opens a path, or `s3://BUCKET/PREFIX`.
     pub fn place(self, address: &Path) -> Result<Place, CliError> {
-        let url = address.to_str().and_then(|text| text.trim().split_once(":/"));
-        match url.filter(|_| ringwork_platform::files::is_url(address)) {
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") && rest.starts_with('/') => {
-                self.bucket(&rest[1..])
-            }
-            Some(_) => Err(CliError::Usage(format!(
-                "{}: this kind of URL is not supported; name a directory, or s3://BUCKET/PREFIX",
-                address.display()
-            ))),
+        let text = address.to_string_lossy();
+        let in_s3 = text.trim().split_once(':').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("s3"));
+
+        match in_s3.and_then(|(_, rest)| rest.strip_prefix("//")) {
+            Some(bucket_and_prefix) => self.bucket(bucket_and_prefix),
+            None if in_s3.is_some() || ringwork_platform::files::is_url(address) => Err(CliError::Usage(
+                format!("{text}: this kind of URL is not supported; name a directory, or s3://BUCKET/PREFIX"),
+            )),
             None => self.refuse_options().map(|()| Place::on_disk(address)),
         }
     }
@@ -228,7 +227,9 @@ mod tests {
     fn an_address_is_never_taken_for_a_directory() {
         let place = |address: &str| StorageArguments::default().place(Path::new(address));
 
-        for address in ["s3:/bucket", "s3://", "S3:///prefix", "gs://bucket/prefix", " https://host/bucket"] {
+        for address in
+            ["s3:bucket", "s3:/bucket", "s3://", "S3:///prefix", "gs://bucket/prefix", " https://host/bucket"]
+        {
             assert!(matches!(place(address), Err(CliError::Usage(_))), "{address}");
         }
         assert_eq!(place("./s3:/bucket").unwrap().to_string(), "./s3:/bucket");

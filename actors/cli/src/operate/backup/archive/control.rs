@@ -15,6 +15,7 @@ use ringwork_server::command::client::CliError;
 
 const FOLDER: &str = "control";
 const FULL_REQUEST: &str = "full-backup-requested";
+pub(super) const DISK_HEADS: [&str; 2] = ["head.json", "head-copy.json"];
 const CLAIM: &str = ".claim";
 const HEADS: [&str; 2] = [".head.json", ".head-copy.json"];
 
@@ -28,7 +29,7 @@ pub(crate) struct Control {
 pub(super) fn heads(archive: &Place, writer: Option<&str>) -> [Place; 2] {
     match writer {
         Some(writer) => HEADS.map(|ending| archive.join(FOLDER).join(format!("{writer}{ending}"))),
-        None => ["head.json", "head-copy.json"].map(|name| archive.join(name)),
+        None => DISK_HEADS.map(|name| archive.join(name)),
     }
 }
 
@@ -78,6 +79,10 @@ impl Control {
         self.folder.remove_files(
             self.names.iter().filter(|name| number_of(name).is_some() && name.as_str() < writer),
         )
+    }
+
+    pub(super) fn remove_writers(&self) -> Result<(), CliError> {
+        self.folder.remove_files(self.names.iter().filter(|name| number_of(name).is_some()))
     }
 
     pub(crate) fn is_full_requested(&self) -> bool {

@@ -7,6 +7,18 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::time::Duration;
 
+/// A longer time between two steps is an outage, or a clock that has jumped during a restart.
+const OUTAGE_MIN_MS: u64 = 300_000;
+/// An outage counts for the retention only after the service has run for so long.
+const OUTAGE_TRUSTED_AFTER: Duration = Duration::from_secs(3600);
+
+/// The outages that could still turn out to be a wrong clock.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Outages {
+    length_ms: u64,
+    ended_ms: u64,
+}
+
 /// The fields with defaults are missing in the archives of release 0.2.0.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
@@ -28,6 +40,8 @@ pub(crate) struct Head {
     pub(crate) writers: Vec<Writer>,
     #[serde(default)]
     pub(crate) jumps: Vec<Jump>,
+    #[serde(default)]
+    pub(crate) outages: Outages,
     /// The highest number that a backup has got. None is used twice.
     #[serde(default)]
     pub(crate) last_backup: u32,
@@ -227,6 +241,11 @@ impl Head {
             self.asked_ms = reading.asked_ms.max(before.ms);
         }
 
+        let passed_ms = self.asked_ms.saturating_sub(before.ms);
+        if !has_jumped && passed_ms >= OUTAGE_MIN_MS {
+            self.outages = Outages { length_ms: self.outages.length_ms + passed_ms, ended_ms: self.asked_ms };
+        }
+
         let is_complete = cursor.goal.is_none();
         if is_complete {
             let ended_ms = reading.ended_ms.max(self.asked_ms);
@@ -323,6 +342,13 @@ impl Head {
     /// Forgets what is not needed to restore the last `keep`. The newest intact base stays, however old it is. Returns
     /// whether files can be removed.
     pub(crate) fn expire(&mut self, keep: Duration) -> bool {
+        if Duration::from_millis(self.asked_ms.abs_diff(self.outages.ended_ms))
+            >= OUTAGE_TRUSTED_AFTER.min(keep)
+        {
+            self.outages = Outages::default();
+        }
+        let keep = keep.saturating_add(Duration::from_millis(self.outages.length_ms));
+
         // A jump while the service was down looks like time that has passed, so the present clock must agree.
         let before = self.clone();
         let is_expired = |then: Stamp| {

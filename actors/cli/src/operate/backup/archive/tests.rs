@@ -188,7 +188,7 @@ impl World {
     fn suffer(&self, accident: &Accident) {
         let files = files_in(self.folder.path());
         let paths = Vec::from_iter(files.keys());
-        let copy = |from: &Index, to: &Index| write(to.get(&paths), &files[*from.get(&paths)]);
+        let copy = |from: &Index, to: &Index| write(paths[to.index(paths.len())], &files[*from.get(&paths)]);
 
         match accident {
             Accident::Remove(file) => fs::remove_file(file.get(&paths)).unwrap(),
@@ -314,4 +314,37 @@ fn the_lag_counts_from_damage_until_there_is_a_new_base() {
     world.full_backup();
     assert_eq!(world.archive.head.restorable_until_ms(), BEGUN_MS + 6000);
     assert_eq!(world.archive.head.covered().len(), 2);
+}
+
+#[test]
+fn restarts_with_wrong_clocks_make_nothing_expire() {
+    let mut world = World::new();
+    world.run(&[Event::FullBackup]);
+
+    for skew_ms in [720 * HOUR_MS, 720 * HOUR_MS, 0] {
+        (world.own_skew_ms, world.source_skew_ms) = (skew_ms, skew_ms);
+        world.run(&[Event::Restart(0), Event::FullBackup]);
+        assert!(!world.archive.head.expire(Duration::from_secs(60)));
+    }
+}
+
+#[test]
+fn the_later_head_counts_after_copies_between_a_bucket_and_a_directory() {
+    let mut world = World::new();
+    let folder = world.folder.path().join("archive");
+    let bucket_head = folder.join("control/000000001-a.head.json");
+    let last_segment = |world: &World| Archive::require(&world.root()).unwrap().head.span.next_segment;
+
+    fs::copy(folder.join("head.json"), &bucket_head).unwrap();
+    world.step();
+    assert_eq!(last_segment(&world), 3);
+
+    let older = fs::read(&bucket_head).unwrap();
+    fs::rename(folder.join("head.json"), &bucket_head).unwrap();
+    write(&folder.join("head.json"), &older);
+    assert_eq!(last_segment(&world), 3);
+
+    world.restart();
+    world.archive.remove_moved_heads().unwrap();
+    assert!(!bucket_head.exists() && last_segment(&world) == 4);
 }

@@ -1,5 +1,6 @@
 //! `restore` with `--follow`, `--finish` or both: how long a standby follows, and whether it may be promoted.
 
+use super::super::archive::clock::TOLERANCE_MS;
 use super::super::archive::{Archive, Point, Span};
 use super::super::files::Directory;
 use super::super::nodes::Nodes;
@@ -71,11 +72,22 @@ impl Standby<'_> {
         let cluster = tokio::time::timeout(PING_WITHIN, contents(&self.nodes.current())).await;
         let now_ms =
             cluster.ok().and_then(|cluster| cluster.ok()?.now_ms).unwrap_or(0).max(Clock::system().wall_ms());
-        let behind = Duration::from_millis(now_ms.saturating_sub(self.applied.at_ms));
-        let loss =
-            format!("the calls after {}, which was {} s ago", time(self.applied.at_ms), behind.as_secs());
+        let last = head.span.reach;
+        let source_ahead_ms = last.disputed_ms.map_or(0, |own_ms| last.ended_ms.saturating_sub(own_ms));
+        let source_now_ms = now_ms + source_ahead_ms;
 
-        if !is_accepted && behind > head.interval() + USUAL_LAG_MAX {
+        let behind = Duration::from_millis(source_now_ms.saturating_sub(self.applied.at_ms));
+        let is_unknown = self.applied.at_ms > source_now_ms + TOLERANCE_MS;
+        let age = if is_unknown {
+            "by a clock that was ahead".to_owned()
+        } else {
+            format!("which was {} s ago", behind.as_secs())
+        };
+        let calls =
+            if head.span.is_final { "any calls of a source that was opened again" } else { "the calls" };
+        let loss = format!("{calls} after {}, {age}", time(self.applied.at_ms));
+
+        if !is_accepted && (is_unknown || behind > head.interval() + USUAL_LAG_MAX) {
             let own = self.nodes.addresses();
             let sources = head.sources.iter().filter(|address| !own.contains(address));
             let alive =
@@ -83,9 +95,8 @@ impl Standby<'_> {
 
             if let Some(address) = alive.into_iter().flatten().next() {
                 return Err(CliError::Failed(format!(
-                    "this would give up {loss}, although the source still answers at {}. To keep them, run \
-                     'entities close' there, let 'backup --follow' catch up, and run this again. To give them up, \
-                     add --as-is",
+                    "this would give up {loss}, although the source's address {} still answers. To keep them, have the \
+                     source closed and 'backup --follow' running, and try again. To give them up, add --as-is",
                     printable(address)
                 )));
             }

@@ -46,6 +46,10 @@ fn variable(name: &str) -> Option<String> {
 
 /// Reads the `AWS_*` variables. Empty ones count as unset, and a line end from a file of secrets is dropped.
 fn configured(endpoint: Option<&str>) -> Result<AmazonS3Builder, String> {
+    if variable("AWS_TIMEOUT").is_some_and(|text| humantime::parse_duration(&text).is_err()) {
+        return Err("AWS_TIMEOUT must be a duration such as 60s".to_owned());
+    }
+
     let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
     let mut options = ClientOptions::new().with_timeout(ANSWER_TIMEOUT).with_allow_http(is_plain);
     if let Some(path) = variable("AWS_CA_BUNDLE") {
@@ -97,6 +101,9 @@ fn io_error(error: object_store::Error) -> io::Error {
 
     match error {
         _ if text.contains("NoSuchBucket") => io::Error::new(UNAVAILABLE, "the bucket does not exist"),
+        _ if text.contains("RequestTimeTooSkewed") => {
+            io::Error::new(UNAVAILABLE, "this machine's clock differs too much from the server's")
+        }
         object_store::Error::NotFound { .. } => {
             io::Error::new(ErrorKind::NotFound, "there is no such object")
         }
@@ -242,9 +249,15 @@ impl Storage for Bucket {
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<Listed>> {
-        let found = self.wait(
-            self.start(folder, |store, key| async move { store.list_with_delimiter(Some(&key)).await }),
-        )?;
+        let found = self
+            .wait(self.start(folder, |store, key| async move { store.list_with_delimiter(Some(&key)).await }))
+            .map_err(|error| match error.kind() {
+                // An empty prefix has an empty listing.
+                ErrorKind::NotFound => {
+                    io::Error::new(UNAVAILABLE, format!("{} has no such bucket", self.endpoint))
+                }
+                _ => error,
+            })?;
         let folders = found.common_prefixes.iter().map(|key| (key, 0));
         let files = found.objects.iter().map(|object| (&object.location, object.size));
 
