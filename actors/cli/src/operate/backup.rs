@@ -253,6 +253,10 @@ impl Patience {
 
 /// Writes to the standard error.
 pub fn warn(text: &str) {
+    // Only the macro is captured in a unit test, but it panics if the standard error is closed.
+    #[cfg(test)]
+    eprintln!("warning: {text}");
+    #[cfg(not(test))]
     let _ = writeln!(std::io::stderr(), "warning: {text}");
 }
 
