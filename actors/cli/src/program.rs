@@ -368,6 +368,8 @@ mod tests {
         }
         served.stop().await.unwrap();
 
+        // A bucket of S3 is not one of kv.
+        let shown = shown.replace("s3://BUCKET", "");
         let of_modules = ["chat", "kv", "search", "riak", "solr", "bucket", "buckets"];
         let is_module = |word: &str| of_modules.contains(&&*word.to_lowercase());
         let naming = shown.lines().filter(|line| line.split(|c: char| !c.is_alphabetic()).any(is_module));

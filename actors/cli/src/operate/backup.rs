@@ -252,6 +252,7 @@ impl Patience {
 }
 
 /// Writes to the standard error.
+#[cfg_attr(test, allow(clippy::print_stderr))]
 pub fn warn(text: &str) {
     // Only the macro is captured in a unit test, but it panics if the standard error is closed.
     #[cfg(test)]
