@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Documents the workspace of the current directory with its private items, and fails on any warning. Beside the HTML it
-# writes the JSON that scripts/interface.py reads. One run of cargo makes both, or each would outdate the other.
+# Documents the workspace of the current directory with its private items, and fails on any warning. It writes the JSON
+# that scripts/interface.py reads, and HTML for the crates that users name. rustdoc's lints are the same for both formats.
 set -euo pipefail
 
 if [ $# -eq 0 ]; then
@@ -10,10 +10,13 @@ if [ $# -eq 0 ]; then
 
   # The cfg keeps cargo from taking the result of a plain `cargo doc` for this one.
   RUSTDOC="$(realpath "$0")" RUSTDOCFLAGS="-D warnings --cfg with_json" \
-    exec cargo doc --locked --workspace --lib --features ringwork/simulation --no-deps --document-private-items --keep-going
+    exec cargo doc --locked --workspace --lib --features ringwork/s3,ringwork/simulation --no-deps \
+    --document-private-items --keep-going
 fi
 
 # Here cargo calls this script in place of rustdoc. JSON output is unstable. Build scripts would run again if they saw
 # RUSTC_BOOTSTRAP, so only rustdoc gets it.
-rustdoc "$@"
-RUSTC_BOOTSTRAP=1 rustdoc "$@" -Z unstable-options --output-format json --document-hidden-items --cap-lints allow
+RUSTC_BOOTSTRAP=1 rustdoc "$@" -Z unstable-options --output-format json --document-hidden-items
+case "$CARGO_CRATE_NAME" in
+  ringwork | ringwork_entity) rustdoc "$@" ;;
+esac

@@ -41,6 +41,9 @@ for release in "$@"; do
   # With today's profiles and the same features, all releases share one check of the crates and their dependencies.
   sed -i '/^\[profile\./,/^$/d' "$programs/Cargo.toml"
   sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >>"$programs/Cargo.toml"
+  # Today's helpers for tests enable the features that the dependencies have in this workspace.
+  sed -i "s|^\[dependencies\]|&\ntodays-support = { package = \"ringwork-test-support\", path = \"$PWD/tests/support\" }|" \
+    "$programs/Cargo.toml"
 
   cargo check --manifest-path "$programs/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}" --workspace \
     --features ringwork-core/disk-mutants --all-targets --keep-going --message-format short 2>"$programs.log" ||

@@ -12,5 +12,4 @@ export SCALE_NODES="${*:-3 30 300}"
 export SCALE_FAULTS="${SCALE_FAULTS-$SCALE_NODES}"
 [ -z "${PROFILE:-}" ] ||
   exec cargo test --profile "$PROFILE" -p ringwork-scale-tests --features heavy-tests --test scale -- --nocapture
-exec cargo test-heavy --test scale --config profile.test.package.ringwork-entity.opt-level=2 \
-  --config profile.test.package.ringwork-entity.codegen-units=2 -- --nocapture
+exec cargo test-heavy --test scale --config profile.test.opt-level=2 -- --nocapture

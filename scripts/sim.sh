@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Runs the simulator with our own crates optimized, and all assertions. The dependencies are those of `cargo test`.
+# Runs the simulator with our own crates fully optimized, and all assertions. The dependencies are those of `cargo test`.
 #
 #   scripts/sim.sh                   its tests and those of the examples, with all their seeds
 #   scripts/sim.sh --seeds 300       any options of tests/sim/main.rs
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-options=(--config profile.test.package.ringwork.opt-level=1 --config profile.test.package.ringwork.codegen-units=2)
+options=(--config profile.test.opt-level=2 --config profile.test.package.ringwork.opt-level=1)
 case "$*" in *--mutant*) options+=(--features ringwork/mutants) ;; esac
 
 if [ "$*" = --mutants ]; then

@@ -7,8 +7,9 @@ import sys
 from pathlib import Path
 
 here = Path(__file__).parent
-command = "cargo clippy --workspace --example mistakes --features ringwork-entity-tests/mistakes --message-format json"
-command += " -- -D warnings"  # as in the gate, or all crates would be checked again
+# The features and flags are those of the gate, or all crates would be checked again.
+command = "cargo clippy --workspace --example mistakes --features heavy-tests,ringwork-entity-tests/mistakes"
+command += " --message-format json -- -D warnings"
 output = subprocess.run(command.split(), cwd=here, stdout=subprocess.PIPE, text=True, check=False).stdout
 messages = [line["message"] for line in map(json.loads, output.splitlines()) if line["reason"] == "compiler-message"]
 errors = [(span["line_start"], one["message"]) for one in messages for span in one["spans"] if span["is_primary"]]
