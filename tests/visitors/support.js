@@ -5,7 +5,8 @@ import { execFile, spawn } from "node:child_process";
 import { constants, generateKeyPairSync, sign } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { request } from "node:https";
+import { Agent, request } from "node:https";
+import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { after } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
@@ -26,9 +27,9 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
-export function launch(program, words, log) {
+export function launch(program, words, log, variables) {
   const output = openSync(log, "a");
-  const child = spawn(program, words, { env: { ...process.env, LEDGER_VERSION: "club" }, stdio: ["ignore", output, output] });
+  const child = spawn(program, words, { env: { ...process.env, LEDGER_VERSION: "club", ...variables }, stdio: ["ignore", output, output] });
   children.add(child);
   return child.on("exit", () => children.delete(child));
 }
@@ -63,7 +64,10 @@ const execute = promisify(execFile);
 await execute(process.env.LEDGER, ["cert", "create", "n1=127.0.0.1", "n2=127.0.0.1", "n3=127.0.0.1"], { cwd: directory });
 const OPERATOR = `${directory}/certificates/operator`;
 export const AUTHORITY = `${OPERATOR}/authority.pem`;
-const ca = readFileSync(AUTHORITY);
+export const ca = readFileSync(AUTHORITY);
+
+/** It resumes TLS sessions, and keeps no connection. */
+const agent = new Agent({ ca });
 
 export class TrustingSocket extends WebSocket {
   constructor(url, options) {
@@ -80,7 +84,7 @@ class Node {
   async start() {
     const places = ["--name", this.name, "--data-dir", this.data, "--http", `127.0.0.1:${this.port}`, "--cluster", this.peers];
     const settings = [`security.certificates=${directory}/certificates/${this.name}`, ...this.settings];
-    this.process = launch(this.program, ["start", ...places, ...settings.flatMap((one) => ["--set", one])], `${this.data}.log`);
+    this.process = launch(this.program, ["start", ...places, ...settings.flatMap((one) => ["--set", one])], `${this.data}.log`, this.variables);
     await until(`${this.name} is ready`, async () => {
       assert.equal(this.process.exitCode, null, readFileSync(`${this.data}.log`).toString());
       return (await this.ask("GET", "/health/ready")).status === 200;
@@ -101,15 +105,20 @@ class Node {
   ask(method, path, login, body, more) {
     const headers = { "content-type": "application/json", ...(login && { authorization: `Bearer ${login}` }), ...more };
     return new Promise((done) => {
-      request({ host: "127.0.0.1", port: this.port, method, path, headers, ca, agent: false }, async (answer) => {
+      request({ host: "127.0.0.1", port: this.port, method, path, headers, agent }, async (answer) => {
         const chunks = answer.headers["content-type"] === "text/event-stream" ? [] : await answer.toArray().catch(() => []);
         const text = Buffer.concat(chunks).toString();
         answer.destroy();
-        done({ status: answer.statusCode, headers: answer.headers, text, json: () => JSON.parse(text) });
+        done({ status: answer.statusCode, headers: answer.headers, text, bytes: Buffer.concat(chunks), json: () => JSON.parse(text) });
       })
         .on("error", () => done({ status: 0 }))
         .end(body && JSON.stringify(body));
     });
+  }
+
+  /** The module of the client that this node generates. */
+  async client() {
+    return import(`data:text/javascript;base64,${(await this.ask("GET", "/entities/client.js")).bytes.toString("base64")}`);
   }
 
   /** A socket without the generated client. `ask` returns the first answer, or why the socket has closed. */
@@ -138,11 +147,11 @@ class Node {
 }
 
 /** The nodes, and the token of an administrator. */
-export async function cluster(program, count, settings, isSecured = true) {
+export async function cluster(program, count, settings, isSecured = true, variables = {}) {
   const nodes = Array.from({ length: count }, (_, number) => new Node(program, `n${number + 1}`));
   const [first, ...others] = nodes;
   const common = ["cluster.ring_size=12", `security.required=${isSecured}`, `visitors.urls=${nodes.map((node) => node.url)}`];
-  await Promise.all(nodes.map((node) => Object.assign(node, { settings: [...common, ...settings] }).start()));
+  await Promise.all(nodes.map((node) => Object.assign(node, { variables, settings: [...common, ...settings] }).start()));
 
   for (const node of others) await node.run("cluster", "join", first.peers);
   const commit = async () => JSON.parse(await first.run("cluster", "plan", "--json")).changes.length === count - 1 && first.run("cluster", "commit");
@@ -165,4 +174,39 @@ export async function restartEach(nodes, progress) {
       await node.start();
     }
   }
+}
+
+/** A network between a client and a port. While `isDown`, connections go silent for good, as when a phone loses its signal. */
+export async function network(port, { bitsPerSecond = Infinity, roundTripMs = 0 } = {}) {
+  const sockets = new Set();
+  const link = { port: newPort(), isDown: false, reset: () => sockets.forEach((socket) => socket.destroy()) };
+  const freeAt = [0, 0];
+
+  function carry(from, to, direction, connection) {
+    let carried = Promise.resolve();
+    const later = (bytes, deliver) => {
+      freeAt[direction] = Math.max(freeAt[direction], Date.now()) + (bytes * 8000) / bitsPerSecond;
+      const arrivesAt = freeAt[direction] + roundTripMs / 2;
+      carried = carried.then(async () => {
+        if (arrivesAt > Date.now()) await pause(arrivesAt - Date.now(), null, { ref: false });
+        connection.isLost ||= link.isDown;
+        if (!connection.isLost) deliver();
+      });
+    };
+
+    sockets.add(from.setNoDelay().on("error", () => {}));
+    from.on("close", () => sockets.delete(from) && later(0, () => to.end()));
+    from.on("data", (data) => {
+      for (let at = 0; at < data.length; at += 4096) later(Math.min(4096, data.length - at), () => to.write(data.subarray(at, at + 4096)));
+    });
+  }
+
+  const server = createServer((near) => {
+    const [far, connection] = [connect(port, "127.0.0.1"), { isLost: false }];
+    carry(near, far, 0, connection);
+    carry(far, near, 1, connection);
+  });
+  await once(server.listen(link.port, "127.0.0.1"), "listening");
+  endings.push(() => server.close() && link.reset());
+  return Object.assign(link, { url: `https://127.0.0.1:${link.port}` });
 }

@@ -103,6 +103,7 @@ pub struct Context {
     pub(crate) visitor: Option<Visitor>,
     now_ms: u64,
     pub(crate) missed_beats: u64,
+    pub(crate) last_event_id: u64,
     pub(crate) starter: Starter,
     caller: Option<Arc<Caller>>,
     origin: Option<Arc<Origin>>,
@@ -132,6 +133,7 @@ impl Context {
             visitor: None,
             now_ms,
             missed_beats: 0,
+            last_event_id: 0,
             starter: Starter::new(id, now_ms),
             caller: None,
             origin: None,
@@ -169,6 +171,14 @@ impl Context {
     /// In the call of a repeating timer: the further beats that are over, and get no call of their own. Otherwise 0.
     pub fn missed_beats(&self) -> u64 {
         self.missed_beats
+    }
+
+    /// The id of the key's newest event, including those that this call has published; 0 before the first one.
+    ///
+    /// In the guard of events it is the id after which the subscriber wants them. So a guard that compares it with the
+    /// id at which a member has joined keeps them from replaying earlier events.
+    pub fn last_event_id(&self) -> u64 {
+        self.last_event_id + self.effects.events.len() as u64
     }
 
     /// The shared value or the settings of this type. It panics if the program has registered none.

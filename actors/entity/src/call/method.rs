@@ -363,9 +363,8 @@ fn before_call(
 }
 
 async fn run<M: Handle>(mut input: Input) -> Result<Outcome, EntityError> {
-    let message: M = value::read(&input.arguments).map_err(|error| {
-        EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
-    })?;
+    let message: M =
+        value::read(&input.arguments).map_err(|error| EntityError::unreadable_arguments(M::NAME, &error))?;
     let (mut entity, stored) = load::<M::Entity>(input.stored.as_deref(), &input.access)?;
     let before = before_call(&entity, stored.filter(|_| M::WRITES), &input.access)?;
 

@@ -153,6 +153,11 @@ impl Address {
         self.row(EVENT, [&id.to_be_bytes(), &[]])
     }
 
+    /// The state of a deleted key, for the guard of its last events.
+    pub(crate) fn deleted_state(&self) -> Bytes {
+        self.row(EVENT, [&0u64.to_be_bytes(), b"s"])
+    }
+
     pub(crate) fn present(&self, visitor: &str) -> Bytes {
         self.row(PRESENT, [visitor.as_bytes(), &[]])
     }

@@ -476,8 +476,10 @@ impl ResponseError for Problem {
     }
 }
 
-/// Makes the actix-web extractors in module handlers report their errors as problems.
-pub fn of_extractors(app: &mut web::ServiceConfig) {
+/// Makes the actix-web extractors in module handlers obey the limit of bodies, and report their errors as problems.
+pub fn of_extractors(app: &mut web::ServiceConfig, body_bytes_max: usize) {
+    app.app_data(web::PayloadConfig::new(body_bytes_max));
+
     let refuse =
         |what: &str, error: String| Problem::bad_request("bad-request", format!("{what}: {error}")).into();
     app.app_data(
@@ -486,14 +488,21 @@ pub fn of_extractors(app: &mut web::ServiceConfig) {
     app.app_data(
         web::QueryConfig::default().error_handler(move |error, _| refuse("the query", error.to_string())),
     );
-    app.app_data(
-        web::FormConfig::default().error_handler(move |error, _| refuse("the form", error.to_string())),
-    );
-    app.app_data(web::JsonConfig::default().error_handler(move |error, _| match error {
-        JsonPayloadError::ContentType => Problem::media_type().into(),
-        JsonPayloadError::Overflow { .. } | JsonPayloadError::OverflowKnownLength { .. } => {
-            Problem::too_large(error.to_string()).into()
-        }
-        error => refuse("the body", error.to_string()),
-    }));
+    app.app_data(web::FormConfig::default().limit(body_bytes_max).error_handler(
+        move |error, _| match error {
+            actix_web::error::UrlencodedError::Overflow { .. } => {
+                Problem::too_large(error.to_string()).into()
+            }
+            error => refuse("the form", error.to_string()),
+        },
+    ));
+    app.app_data(web::JsonConfig::default().limit(body_bytes_max).error_handler(
+        move |error, _| match error {
+            JsonPayloadError::ContentType => Problem::media_type().into(),
+            JsonPayloadError::Overflow { .. } | JsonPayloadError::OverflowKnownLength { .. } => {
+                Problem::too_large(error.to_string()).into()
+            }
+            error => refuse("the body", error.to_string()),
+        },
+    ));
 }
