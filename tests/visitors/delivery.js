@@ -147,6 +147,12 @@ test("a new page waits for old nodes", async () => {
     await Object.assign(node, { variables: { LEDGER_VERSION: "second-board" } }).start();
   };
   await deploy(nodes[2]);
+  
+  // Most of these keys have an old leader, which must not skip the new argument.
+  const { app } = open("", "ann", { ...(await nodes[2].client()), url: nodes[2].url });
+  await Promise.all(texts(12).flatMap((key) => [app.boards(key).join(), app.boards(key).add({ text: "" })]));
+  const skipping = Promise.all(texts(12).map((key) => app.boards(key).cards({ skip: 1 }).catch(String)));
+
   const board = await member("deploy", "ann", await nodes[2].client());
 
   const [shown, errors, options] = [{}, [], { timeoutMs: 200_000 }];
@@ -157,7 +163,7 @@ test("a new page waits for old nodes", async () => {
   assert.deepEqual([errors, board.statuses[0].isOtherRelease], [[], true]);
 
   for (const node of [nodes[0], nodes[1]]) await deploy(node);
-  assert.deepEqual(await calls, [1, 2]);
+  assert.deepEqual([await calls, (await skipping).flat()], [[1, 2], []]);
   await until("the watches go on", () => shown.count === 2 && shown.cards?.length === 1);
   assert.deepEqual([errors, board.statuses.findLast((status) => status.connected).isOtherRelease], [[], false]);
   await assert.rejects(board.cards({ typo: 1 }), { code: "bad-body" });

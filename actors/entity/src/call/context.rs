@@ -101,6 +101,8 @@ pub struct Context {
     key: String,
     user: Option<String>,
     pub(crate) visitor: Option<Visitor>,
+    /// The call is that of a guest, or a read for subscribers.
+    pub(crate) is_guest: bool,
     now_ms: u64,
     pub(crate) missed_beats: u64,
     pub(crate) last_event_id: u64,
@@ -123,7 +125,8 @@ impl Context {
         let context =
             Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
         let visitor = call.guest().and_then(|guest| guest.0.clone());
-        Self { user: call.user.clone(), visitor, origin, caller: Some(caller.clone()), ..context }
+        let is_guest = call.visit.is_some();
+        Self { user: call.user.clone(), visitor, is_guest, origin, caller: Some(caller.clone()), ..context }
     }
 
     pub(crate) fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
@@ -131,6 +134,7 @@ impl Context {
             key: key.to_owned(),
             user: None,
             visitor: None,
+            is_guest: false,
             now_ms,
             missed_beats: 0,
             last_event_id: 0,

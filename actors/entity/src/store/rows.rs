@@ -153,9 +153,9 @@ impl Address {
         self.row(EVENT, [&id.to_be_bytes(), &[]])
     }
 
-    /// The state of a deleted key, for the guard of its last events.
-    pub(crate) fn deleted_state(&self) -> Bytes {
-        self.row(EVENT, [&0u64.to_be_bytes(), b"s"])
+    /// The state of a deleted key, for the guard of its events through this id.
+    pub(crate) fn deleted_state(&self, through: u64) -> Bytes {
+        self.row(EVENT, [&through.to_be_bytes(), b"s"])
     }
 
     pub(crate) fn present(&self, visitor: &str) -> Bytes {

@@ -7,12 +7,13 @@ use actix_web::error::PayloadError;
 use actix_web::http::header::UPGRADE;
 use actix_web::{HttpMessage, HttpRequest};
 use futures_util::{FutureExt, StreamExt, stream};
+use ringwork_platform::time::Clock;
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// A slow phone network has several times as much.
 const BYTES_PER_SECOND_MIN: u32 = 4096;
@@ -40,14 +41,25 @@ impl BodyLimits {
         let bytes_max = if is_open { state.body_bytes_max } else { usize::MAX };
         let limits = Self(Rc::new(Cell::new(Verdict::Within)));
 
-        let payload = limits.clone().bounded(request.take_payload(), bytes_max, state.request_timeout);
+        let payload = limits.clone().bounded(
+            request.take_payload(),
+            bytes_max,
+            state.request_timeout,
+            state.core.clock.clone(),
+        );
         request.set_payload(payload);
         request.extensions_mut().insert(limits.clone());
         Some(limits)
     }
 
     /// Waiting uses up the patience, and bytes restore it. The time that the handler takes does not count.
-    fn bounded(self, mut payload: Payload, mut bytes_left: usize, timeout: Duration) -> Payload {
+    fn bounded(
+        self,
+        mut payload: Payload,
+        mut bytes_left: usize,
+        timeout: Duration,
+        clock: Clock,
+    ) -> Payload {
         let mut patience = timeout;
         let mut timer = None;
 
@@ -61,7 +73,9 @@ impl BodyLimits {
             let piece = match payload.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(piece))) => piece,
                 Poll::Pending => {
-                    ready!(timer.get_or_insert_with(|| Box::pin(sleep(patience))).poll_unpin(context));
+                    let (_, expiry) =
+                        timer.get_or_insert_with(|| (clock.moment(), Box::pin(sleep(patience))));
+                    ready!(expiry.poll_unpin(context));
                     self.0.set(Verdict::TooSlow);
                     return Poll::Ready(Some(Err(PayloadError::Io(ErrorKind::TimedOut.into()))));
                 }
@@ -73,7 +87,8 @@ impl BodyLimits {
             }
 
             bytes_left -= piece.len();
-            let left = timer.take().map_or(patience, |timer| timer.deadline() - Instant::now());
+            let left =
+                timer.take().map_or(patience, |(since, _)| (since + patience).saturating_sub(clock.moment()));
             patience = timeout.min(left + Duration::from_secs(piece.len() as u64) / BYTES_PER_SECOND_MIN);
             Poll::Ready(Some(Ok(piece)))
         });

@@ -72,21 +72,26 @@ impl Site {
         if self.files.contains_key(&format!("{path}/{INDEX_FILE}")) {
             return redirect_to_folder(&request);
         }
-        if let Some(page) = self.page_of_deep_link(&path, &request) {
-            let mut answer = page.answer(&request, None).await;
-            answer.headers_mut().append(VARY, HeaderValue::from_static("accept"));
-            return answer;
-        }
 
-        match self.other_releases.find(&path).await {
-            Ok(Some(file)) => file.answer(&request, None).await,
-            Ok(None) => {
+        // Most deep links have no extension, and need no question to other members.
+        let page = self.page_of_deep_link(&path, &request);
+        let may_be_file = page.is_none() || mime_guess::from_path(request.path()).first_raw().is_some();
+        let copy = if may_be_file { self.other_releases.find(&path).await } else { Ok(None) };
+
+        match (copy, page) {
+            (Ok(Some(file)), _) => file.answer(&request, None).await,
+            (_, Some(page)) => {
+                let mut answer = page.answer(&request, None).await;
+                answer.headers_mut().append(VARY, HeaderValue::from_static("accept"));
+                answer
+            }
+            (Ok(None), None) => {
                 // The next release may have it, so no CDN may remember this.
                 let mut answer = not_found(request).await;
                 answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
                 answer
             }
-            Err(problem) => problem.response(),
+            (Err(problem), None) => problem.response(),
         }
     }
 }

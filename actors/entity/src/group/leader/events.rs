@@ -124,6 +124,9 @@ impl Leader {
             // The events of an earlier life of the key must not pass for those of this one.
             let mark = address.event(DELETED_THROUGH);
             let earlier = self.pending.read::<u64>(&mark)?.unwrap_or(0);
+            if earlier == newest {
+                return Ok(());
+            }
             changes.extend(kept(earlier).map(|id| (address.event(id), None)));
             changes.insert(mark, Some(stored(&newest)?.into()));
         }
@@ -157,8 +160,10 @@ impl Leader {
         }
 
         let expiry = |row: &[u8], after_ms| rows::at_time(rows::EXPIRY, self.now_ms() + after_ms, row);
-        changes.insert(address.deleted_state(), self.pending.get(&address.state())?);
-        changes.insert(expiry(&address.deleted_state(), KEPT_AFTER_DELETION_MS), Some(Bytes::new()));
+        let row =
+            address.deleted_state(self.pending.read_after(changes, &address.newest_event())?.unwrap_or(0));
+        changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS), Some(Bytes::new()));
+        changes.insert(row, self.pending.get(&address.state())?);
 
         // The elements go after the state, so that a guard never sees a part of them.
         let garbage = Vec::from_iter(changes.keys().filter(|row| row[0] == rows::GARBAGE).cloned());

@@ -82,7 +82,7 @@ impl Leader {
             && let Some(after) = events_after(call)?
             && let Some(newest) = self.pending.read::<u64>(&address.event(events::DELETED_THROUGH))?
             && after < newest
-            && let Some(state) = self.pending.get(&address.deleted_state())?
+            && let Some(state) = self.pending.get(&address.deleted_state(newest))?
             && self.guard(call, method, guests, Some(state))? == [true]
         {
             let page = events::page_through(&|row| self.pending.get(row), address, after, newest)?;
@@ -143,8 +143,8 @@ impl Leader {
         })?;
         let mut input = self.input(call, None)?;
         input.stored = deleted.or(input.stored);
-        // A shared read begins with its slowest subscriber. The others skip what is before their own position.
-        input.context.last_event_id = match events_after(call)?.filter(|_| call.guest().is_some()) {
+        // A shared read begins with its slowest subscriber. Those who may not read from there read by themselves.
+        input.context.last_event_id = match events_after(call)? {
             Some(after) => after,
             None => self.newest_event(&call.address)?,
         };

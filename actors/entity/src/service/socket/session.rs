@@ -94,6 +94,8 @@ pub(super) struct Session {
     may_read: bool,
     /// A client that has sent `hello` may send any number of calls before it closes. They wait unread.
     is_greeted: bool,
+    /// Its last login was refused, so its further calls may be meant for another visitor.
+    is_login_in_doubt: bool,
 }
 
 fn not_run(why: &str) -> Problem {
@@ -126,6 +128,7 @@ impl Session {
             message_bytes_max: transport.reader.bytes_max(),
             held: HeldReplies::default(),
             is_greeted: false,
+            is_login_in_doubt: false,
             guest,
             place,
             expiry,
@@ -267,7 +270,11 @@ impl Session {
 
     async fn carry_out(&mut self, message: Message, text: &[u8]) -> Result<(), Problem> {
         match (message, &self.guest) {
-            (Message::Login { id, token }, _) => Box::pin(self.log_in(id, token)).await?,
+            (Message::Login { id, token }, _) => {
+                let logged_in = Box::pin(self.log_in(id, token)).await;
+                self.is_login_in_doubt = self.is_greeted && logged_in.is_err();
+                logged_in?;
+            }
             (_, None) => return Err(wrong("the first message is a login")),
             (Message::Hello { interface, .. }, _) => {
                 self.is_greeted = true;
@@ -307,6 +314,9 @@ impl Session {
                     })?;
                 let counted = match self.interrupted.remove(&prepared.address) && pipelined {
                     true => Err(skipped()),
+                    false if self.is_login_in_doubt => {
+                        Err(not_run("the last login was refused; log in again"))
+                    }
                     false if self.is_greeted || self.open_calls < OPEN_CALLS_MAX => {
                         guest.begin_call(&self.state)
                     }

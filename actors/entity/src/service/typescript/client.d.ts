@@ -13,7 +13,7 @@ export declare class CallError<Declined = unknown> extends Error {
 }
 
 export interface CallOptions {
-  /** For how long the call is repeated: 30 seconds by default, and up to an hour. */
+  /** For how long the call is repeated, up to an hour. The default is 30 seconds, and more on a slow network or during a deploy. */
   timeoutMs?: number;
   /** A random one by default. */
   idempotencyKey?: string;

@@ -7,7 +7,7 @@
  * @typedef {ReturnType<typeof setTimeout> | undefined} Timer
  * @typedef {{ text: string, number: number, writes: boolean, isSent: boolean, mayHaveRun: boolean, refusal?: Problem,
  *   end: (answer: Answer) => void }} Call
- * @typedef {{ calls: Set<Call>, open: number, isPaused: boolean, failures: number }} Queue The calls of one key.
+ * @typedef {{ calls: Set<Call>, open: number, isPaused: boolean, failures: number, otherReleaseAt?: number }} Queue The calls of one key.
  * @typedef {{ entity: string, key: string }} Target
  * @typedef {{ text: () => string, take: (answer: Answer) => void, name: string, number: number, isWatch: boolean, id: number,
  *   failures: number, waiters?: Set<() => void> }} Subscription A watch has `waiters` while it is interrupted.
@@ -19,6 +19,8 @@ const ENTITIES = {};
 const INTERFACE = "";
 
 const TIMEOUT_MS = 30_000;
+/** That default is extended up to this time while a large message is under way, or a node has another release. */
+const EXTENDED_TIMEOUT_MS = 300_000;
 const HOUR_MS = 3_600_000;
 /** The limit of a socket, and the share of one key. */
 const [OPEN_CALLS_MAX, OPEN_CALLS_OF_KEY_MAX] = [64, 16];
@@ -29,8 +31,8 @@ const [BUSY_SILENCE_MS, IDLE_SILENCE_MS] = [2000, 35_000];
 const PING_WITHIN_MS = 5000;
 /** A node that only refuses for so long may be cut off from the others. */
 const REFUSALS_FOR_MS = 4000;
-/** These three deadlines double with each connection that ends before it has caught up, to at most this factor. */
-const PATIENCE_MAX = 8;
+/** The deadlines for a connection and for a ping double when one is missed, to at most this factor. */
+const PATIENCE_MAX = 4;
 /** The node's ping can wait behind a long download. So the client shows that it is alive after so much of one. */
 const [CONFIRM_AFTER_CHARACTERS, CONFIRM_AFTER_MS] = [4096, 10_000];
 /** A subscription that only another release has is retried for about an hour. */
@@ -119,18 +121,21 @@ class Connection {
   heardAt = performance.now();
   confirmedAt = performance.now();
   unconfirmedCharacters = 0;
+  heartbeatAt = -Infinity;
+  /** When a large message has last made progress, in either direction. */
+  transferredAt = -Infinity;
   /** The beginning of a message that arrives in parts. */
   parts = "";
   lastId = 0;
   openCalls = 0;
-  /** Logins whose answer has to show that the visitor is still the same. Nothing new is sent meanwhile. */
-  openLogins = 0;
+  /** The answer to a login has to show that the visitor is still the same. Nothing new is sent meanwhile. */
+  isRenewing = false;
   bytesMax = Infinity;
   /** False for a node of ringwork 0.2. */
   isGreeted = true;
   hasEnded = false;
 
-  /** @param {{ patience: number }} client @param {(problem: Problem) => void} onEnd */
+  /** @param {{ patience: number, releaseMisses: number }} client @param {(problem: Problem) => void} onEnd */
   constructor(client, onEnd) {
     this.client = client;
     this.onEnd = onEnd;
@@ -189,6 +194,10 @@ class Connection {
     this.unconfirmedCharacters += text.length;
     if (this.unconfirmedCharacters > CONFIRM_AFTER_CHARACTERS && this.heardAt - this.confirmedAt > CONFIRM_AFTER_MS) this.ping();
 
+    // Between its regular heartbeats, the node sends further ones while it receives much.
+    if (text.startsWith("+") || (text === "{}" && this.heardAt - this.heartbeatAt < PING_WITHIN_MS)) this.transferredAt = this.heardAt;
+    if (text === "{}") this.heartbeatAt = this.heardAt;
+
     if (text.startsWith("+")) return void (this.parts += text.slice(1));
     const whole = text.startsWith("=") ? this.parts + text.slice(1) : text;
     this.parts = "";
@@ -216,7 +225,12 @@ class Connection {
   judge({ retry, problem }) {
     if (!retry || !problem || problem.status === 429) return void (this.refusesSince = undefined);
     this.refusesSince ??= this.heardAt;
-    if (this.heardAt - this.refusesSince > REFUSALS_FOR_MS * this.client.patience) this.giveUp(problem);
+    
+    // Another node may run the page's release. But none may, and a new connection has to load all watches again.
+    const withinMs = problem.other_release ? REFUSALS_FOR_MS * 2 ** this.client.releaseMisses : REFUSALS_FOR_MS;
+    if (this.heardAt - this.refusesSince <= withinMs) return;
+    if (problem.other_release) this.client.releaseMisses++;
+    this.end(problem);
   }
 
   /** A frozen node or a lost network closes nothing. @returns {void} */
@@ -272,6 +286,8 @@ class Client {
   calls = 0;
   failures = 0;
   patience = 1;
+  /** How often it has left a node because of another release. */
+  releaseMisses = 0;
   /** Orders calls and subscriptions. */
   lastNumber = 0;
   /** No answer will be read any more, so calls do not wait for any. */
@@ -376,10 +392,12 @@ class Client {
    * @param {Connection} connection @param {string} login @returns {void}
    */
   renew(connection, login) {
-    connection.openLogins++;
-    connection.ask(login, ({ reply, problem }) => {
+    connection.isRenewing = true;
+    connection.ask(login, ({ reply, problem, retry }) => {
+      // This ends when the old token expires, at the latest.
+      if (retry) return connection.after(1000, () => this.renew(connection, login));
       if (problem) return connection.end(problem);
-      connection.openLogins--;
+      connection.isRenewing = false;
       this.renewLater(connection, reply.expires_in_ms);
       this.sendCalls();
     });
@@ -415,8 +433,9 @@ class Client {
    * @param {Target} message @param {boolean} writes @param {CallOptions} [options]
    * @returns {Promise<unknown>}
    */
-  call(message, writes, { timeoutMs = TIMEOUT_MS, idempotencyKey = writes ? randomText() : undefined } = {}) {
+  call(message, writes, { timeoutMs: chosenMs, idempotencyKey = writes ? randomText() : undefined } = {}) {
     return new Promise((resolve, reject) => {
+      let timeoutMs = chosenMs ?? TIMEOUT_MS;
       if (this.closed) throw new CallError(this.closed);
       if (this.calls >= CALLS_MAX) throw new CallError({ code: "overloaded", detail: `${CALLS_MAX} calls wait already` });
       if (!(timeoutMs > 0 && timeoutMs <= HOUR_MS)) throw new RangeError(`timeoutMs is 1 to ${HOUR_MS}`);
@@ -424,11 +443,17 @@ class Client {
       const text = stringify({ type: "call", ...message, idempotency_key: idempotencyKey });
       const name = nameOf(message);
       const queue = this.queues.get(name) ?? { calls: new Set(), open: 0, isPaused: false, failures: 0 };
-      const timer = setTimeout(() => {
+      const expire = () => {
+        if (chosenMs === undefined && timeoutMs < EXTENDED_TIMEOUT_MS && this.isOnlyDelayed(queue)) {
+          timeoutMs += TIMEOUT_MS;
+          return void (timer = setTimeout(expire, TIMEOUT_MS));
+        }
+
         const cause = this.problem ?? call.refusal;
         call.end({ problem: { code: "timeout", detail: `no reply within ${timeoutMs} ms${cause ? `: ${cause.detail}` : ""}` } });
         this.sendCalls();
-      }, timeoutMs);
+      };
+      let timer = setTimeout(expire, timeoutMs);
 
       /** @param {Answer} answer */
       const end = ({ reply, problem }) => {
@@ -466,6 +491,11 @@ class Client {
     waiters.add(resumed);
   }
 
+  /** @param {Queue} queue @returns {boolean} */
+  isOnlyDelayed({ otherReleaseAt = -Infinity }) {
+    return performance.now() - Math.max(otherReleaseAt, this.ready?.transferredAt ?? -Infinity) < TIMEOUT_MS;
+  }
+
   /** @param {Subscription} subscription @returns {boolean} */
   isBehindWrite({ name, number }) {
     for (const call of this.queues.get(name)?.calls ?? []) {
@@ -477,7 +507,8 @@ class Client {
   /** Sends the subscriptions and calls whose turn it is. @returns {void} */
   sendCalls() {
     const connection = this.ready;
-    if (!connection || connection.openLogins) return;
+    // A greeted node refuses the calls behind a login that it refuses.
+    if (!connection || (connection.isRenewing && !(this.isLeaving && connection.isGreeted))) return;
     this.unsent.forEach((it) => this.isBehindWrite(it) || this.begin(connection, it));
 
     // A node of ringwork 0.2 would let later calls pass one that it does not know.
@@ -510,6 +541,7 @@ class Client {
 
       if (answer.retry && answer.problem) {
         call.mayHaveRun ||= answer.problem.code === "unknown";
+        if (answer.problem.other_release) queue.otherReleaseAt = performance.now();
         [call.refusal, queue.isPaused] = [answer.problem, true];
       } else {
         queue.failures = 0;
@@ -531,7 +563,7 @@ class Client {
 
   /** The usual deadlines are enough for a connection that has caught up. @returns {void} */
   noteProgress() {
-    if (this.patience > 1 && !this.calls && [...this.subscriptions].every((it) => !it.failures)) this.patience = 1;
+    if (!this.ready?.openCalls) this.patience = 1;
   }
 
   /** @param {Target} target @param {boolean} isWatch @param {() => string} text @param {(answer: Answer) => void} take @returns {Stop} */

@@ -41,7 +41,11 @@ fn ends_with_base64_hash(stem: &[u8], is_code: bool) -> bool {
     let has_inner_digit =
         hash.windows(2).any(|pair| pair[0].is_ascii_digit() && pair[1].is_ascii_alphabetic());
     let signs = inner_capitals + usize::from(has_inner_digit && hash.iter().any(u8::is_ascii_uppercase));
-    is_base64 && if is_code { signs >= 1 } else { signs >= 2 && hash.iter().any(u8::is_ascii_lowercase) }
+    let mut words = hash.split(u8::is_ascii_uppercase);
+    let is_camel_case = words.all(|word| word.len() >= 2 && word.iter().all(u8::is_ascii_lowercase));
+    is_base64
+        && !is_camel_case
+        && if is_code { signs >= 1 } else { signs >= 2 && hash.iter().any(u8::is_ascii_lowercase) }
 }
 
 #[cfg(test)]
@@ -60,6 +64,7 @@ mod tests {
         }
         for plain in [
             "/index.html",
+            "/assets/app-darkMode.css",
             "/assets/icon-download.svg",
             "/assets/Inter-SemiBold.woff2",
             "/assets/app-Settings.js",

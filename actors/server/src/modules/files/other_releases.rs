@@ -31,7 +31,7 @@ const OTHERS_KEPT_FOR: Duration = Duration::from_secs(60);
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
-const WAITING_MAX: usize = 512;
+const WAITING_MAX: usize = 256;
 /// The pause between two rounds grows with their cost.
 const PAUSE_FOR_A_MEMBER: Duration = Duration::from_millis(10);
 /// A node looks so often for members that it has not heard yet, and for copies that have expired.
@@ -232,7 +232,7 @@ impl OtherReleases {
             let question = Question::List { digest: self.digest, with_copies: !heard.contains(node) };
             core.ask_node(*node, SERVICE, &question, ANSWER_WITHIN).await
         };
-        let answers = join_all(members.iter().map(|node| list(node))).await;
+        let answers = join_all(members.iter().map(list)).await;
 
         let mut failed = BTreeSet::new();
         for (node, answer) in members.iter().zip(answers) {
