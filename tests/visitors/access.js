@@ -30,7 +30,9 @@ async function tryAllRoutes(node, admin, further, open) {
   for (const path of paths) {
     for (const method of ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]) {
       const body = method === "POST" ? (/say|messages/.test(path) ? { text: "hi" } : {}) : undefined;
-      const answers = await Promise.all(logins.map((login) => node.ask(method, path.replace(/large$/, "large?bytes=1"), login, body)));
+      // Each refusal closes its connection, and TLS handshakes would be most of the time. On one machine they are optional.
+      const ask = (login) => node.ask(method, path.replace(/large$/, "large?bytes=1"), login, body, {}, method === "GET");
+      const answers = await Promise.all(logins.map(ask));
       const expected = /^\/(ping|health|admin\/ui)/.test(path) ? ANYBODY : open[`${method.replace("HEAD", "GET")} ${path}`];
 
       if (open["GET /"] && NOT_HOSTED.test(path) && answers.every(({ status }) => status === 404)) continue;

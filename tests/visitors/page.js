@@ -131,7 +131,7 @@ test("an order's page follows its workflow", async () => {
   const page = await browser.newPage({ ignoreHTTPSErrors: true });
   page.on("pageerror", assert.ifError);
   await page.goto(node.url);
-  await enter(page, "Your name", "ann");
+  await Promise.all([page.waitForEvent("load"), enter(page, "Your name", "ann")]);
   await node.ask("POST", "/stock/tea/add", null, { count: 5 });
 
   for (const [button, end] of [["Cancel", "is cancelled"], ["Pay", "on its way"]]) {

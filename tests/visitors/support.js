@@ -5,11 +5,13 @@ import { execFile, spawn } from "node:child_process";
 import { constants, generateKeyPairSync, sign } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { request as plainRequest } from "node:http";
 import { Agent, request } from "node:https";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { after } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
+import { createSecureContext } from "node:tls";
 import { promisify } from "node:util";
 import WebSocket from "ws";
 
@@ -66,12 +68,12 @@ const OPERATOR = `${directory}/certificates/operator`;
 export const AUTHORITY = `${OPERATOR}/authority.pem`;
 export const ca = readFileSync(AUTHORITY);
 
-/** It resumes TLS sessions, and keeps no connection. */
-const agent = new Agent({ ca });
+const secureContext = createSecureContext({ ca });
+const agent = new Agent({ secureContext });
 
 export class TrustingSocket extends WebSocket {
   constructor(url, options) {
-    super(url, { ca, ...options });
+    super(url, { secureContext, ...options });
   }
 }
 
@@ -102,10 +104,11 @@ class Node {
   }
 
   /** The status is 0 without an answer. A stream is closed after its head. */
-  ask(method, path, login, body, more) {
+  ask(method, path, login, body, more, isEncrypted = true) {
     const headers = { "content-type": "application/json", ...(login && { authorization: `Bearer ${login}` }), ...more };
     return new Promise((done) => {
-      request({ host: "127.0.0.1", port: this.port, method, path, headers, agent }, async (answer) => {
+      const send = isEncrypted ? request : plainRequest;
+      send({ host: "127.0.0.1", port: this.port, method, path, headers, agent: isEncrypted && agent }, async (answer) => {
         const chunks = answer.headers["content-type"] === "text/event-stream" ? [] : await answer.toArray().catch(() => []);
         const text = Buffer.concat(chunks).toString();
         answer.destroy();

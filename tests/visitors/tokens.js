@@ -73,7 +73,7 @@ test("keys rotate under load", async () => {
 
   // Made-up keys must not make a node flood the provider.
   const before = provider.keyRequests;
-  const madeUp = Array.from({ length: 200 }, (_, kid) => token("ann", {}, { kid: `x${kid}` }));
+  const madeUp = Array.from({ length: 200 }, (_, kid) => token("ann", { iss: provider.issuer }, { kid: `x${kid}` }));
   const unknown = [];
   // The provider runs in this process, so 200 TLS handshakes at once could delay it beyond the node's deadlines.
   while (madeUp.length > 0) unknown.push(...(await Promise.all(madeUp.splice(0, 20).map((login) => status(nodes[0], login)))));

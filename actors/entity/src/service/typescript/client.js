@@ -112,6 +112,8 @@ function guarded(callback) {
 class Connection {
   /** @type {Map<number, (answer: Answer) => void>} */
   receivers = new Map();
+  /** The subscriptions that wait for their first answer. @type {Set<Subscription>} */
+  unanswered = new Set();
   /** @type {Set<Timer>} */
   timers = new Set();
   /** @type {WebSocket | undefined} */
@@ -135,7 +137,7 @@ class Connection {
   isGreeted = true;
   hasEnded = false;
 
-  /** @param {{ patience: number, releaseMisses: number }} client @param {(problem: Problem) => void} onEnd */
+  /** @param {{ calls: number, patience: number, releaseMisses: number }} client @param {(problem: Problem) => void} onEnd */
   constructor(client, onEnd) {
     this.client = client;
     this.onEnd = onEnd;
@@ -236,7 +238,8 @@ class Connection {
   /** A frozen node or a lost network closes nothing. @returns {void} */
   checkSilence() {
     const { heardAt } = this;
-    const isSilent = performance.now() - heardAt > (this.openCalls ? BUSY_SILENCE_MS : IDLE_SILENCE_MS);
+    const isBusy = this.openCalls || this.isRenewing || this.client.calls || this.unanswered.size;
+    const isSilent = performance.now() - heardAt > (isBusy ? BUSY_SILENCE_MS : IDLE_SILENCE_MS);
     if (!isSilent) return this.after(1000, () => this.checkSilence());
 
     this.ping();
@@ -586,7 +589,7 @@ class Client {
 
   /** @param {Subscription} subscription @returns {void} */
   forget(subscription) {
-    for (const set of [this.subscriptions, this.unsent, this.starting]) set.delete(subscription);
+    for (const set of [this.subscriptions, this.unsent, this.starting, this.ready?.unanswered]) set?.delete(subscription);
     this.releaseWaiters(subscription);
   }
 
@@ -600,9 +603,11 @@ class Client {
   /** @param {Connection} connection @param {Subscription} subscription @returns {void} */
   begin(connection, subscription) {
     this.unsent.delete(subscription);
+    connection.unanswered.add(subscription);
     const again = () => this.subscriptions.has(subscription) && this.unsent.add(subscription) && this.sendCalls();
 
     subscription.id = connection.send(subscription.text(), (answer) => {
+      connection.unanswered.delete(subscription);
       const { problem } = answer;
       const isOtherRelease = problem?.other_release;
       if (problem) connection.receivers.delete(subscription.id);
