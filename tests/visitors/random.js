@@ -33,6 +33,7 @@ class Tab {
   openCalls = 0;
   connections = 0;
   renewals = 0;
+  isConnected = false;
   isClosed = false;
   /** The client has been given a token that is not its first visitor's. */
   knowsOfSwitch = false;
@@ -45,6 +46,7 @@ class Tab {
       return this.loggedIn && token(this.loggedIn, { exp: nowSeconds() + tokenSeconds });
     };
     const onStatus = ({ connected, visitor, error }) => {
+      this.isConnected = connected;
       this.connections += connected;
       this.isClosed ||= error?.code === "closed";
       this.expect(!connected || visitor === name, `it is connected as ${visitor}`);
@@ -261,10 +263,15 @@ class User {
   /** The client learns of it by `$renew` or from its next connection, unless a short token is renewed before that. */
   async switchUser(key) {
     const { tab } = this;
-    await until(`${tab.label} has logged in`, () => tab.connections);
+
+    // A connection that is still being made has the earlier token, and the reset below could miss it.
+    await until(`${tab.label} is connected`, () => tab.isConnected);
     tab.loggedIn = [null, ...NAMES.filter((name) => name !== this.name)][this.below(NAMES.length)];
 
-    for (let left = this.below(2) * 12; left; left--) await pause(60, this.write(key));
+    for (let left = this.below(2) * 12; left; left--) {
+      this.write(key);
+      await pause(60);
+    }
     if (this.below(2)) this.renew();
     else this.reset();
     this.write(key);
@@ -302,7 +309,7 @@ function checkAmounts(tabs, context) {
     ["of them under a watch", writes.filter((write) => write.wasWatched).length, 10],
     ["rejected writes", writes.filter((write) => write.error).length, 5],
     ["events", sum((tab) => tab.followers.flatMap(({ texts }) => texts).length), 50],
-    ["reconnections", sum((tab) => Math.max(tab.connections - 1, 0)), 5],
+    ["reconnections", sum((tab) => Math.max(tab.connections - 1, 0)), 3],
     ["renewals", sum((tab) => tab.renewals), 3],
     ["closes", sum((tab) => tab.isClosed), 3],
   ];

@@ -3,7 +3,7 @@
 import { useSyncExternalStore } from "react";
 import { type Status, connect } from "./entities/client.js";
 
-/** A call of a new method waits for the rest of the deploy, and the later calls of its key wait behind it. */
+/** On a loaded machine, a cut or a restart in the test can outlast the default. */
 export const PATIENT = { timeoutMs: 600_000 };
 
 let status: Status | undefined;
