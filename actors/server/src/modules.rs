@@ -2,7 +2,6 @@
 //! Built-in and custom modules use the same interface.
 
 mod declarations;
-mod files;
 mod identity;
 mod open;
 
@@ -122,7 +121,7 @@ struct Rest {
     permissions: Vec<Classify>,
     open_routes: Vec<OpenRoute>,
     opened_by_author: Option<OpenRoute>,
-    folders: Vec<files::Folder>,
+    folders: Vec<open::Folder>,
     keys_of_paths: Vec<KeyOfPath>,
     plain_routes: Option<MakePlainRoutes>,
     ports: Vec<(Port, MakeServe)>,
@@ -585,7 +584,7 @@ impl Hosted {
             stopping.extend(module.stopping);
             folders.extend(module.folders);
         }
-        all.extend(files::routes_of(folders, app));
+        all.extend(open::routes_of(folders));
         (all, stopping)
     }
 }
