@@ -8,10 +8,13 @@ if [ $# -eq 0 ]; then
   RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver"
   export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 
+  # The gate has checked the crates with `s3`. `interface.py --record` also documents releases that lack that feature.
+  features=ringwork/simulation
+  ! grep -q '^s3 = ' Cargo.toml || features+=,ringwork/s3
+
   # The cfg keeps cargo from taking the result of a plain `cargo doc` for this one.
   RUSTDOC="$(realpath "$0")" RUSTDOCFLAGS="-D warnings --cfg with_json" \
-    exec cargo doc --locked --workspace --lib --features ringwork/s3,ringwork/simulation --no-deps \
-    --document-private-items --keep-going
+    exec cargo doc --locked --workspace --lib --features "$features" --no-deps --document-private-items --keep-going
 fi
 
 # Here cargo calls this script in place of rustdoc. JSON output is unstable. Build scripts would run again if they saw

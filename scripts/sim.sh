@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-options=(--config profile.test.opt-level=2 --config profile.test.package.ringwork.opt-level=1)
+options=(--config profile.test.opt-level=2)
 case "$*" in *--mutant*) options+=(--features ringwork/mutants) ;; esac
 
 if [ "$*" = --mutants ]; then
