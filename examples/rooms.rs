@@ -3,11 +3,12 @@
 use ringwork::entities::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PAGE_LINES: u64 = 100;
 const TEXT_BYTES_MAX: usize = 2000;
+const NAME_CHARACTERS_MAX: usize = 64;
 const DEFAULT_IDLE_SECONDS: u64 = 5 * 60;
 
 /// The section `[module.rooms]` of the node's settings.
@@ -22,6 +23,9 @@ struct Settings {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 struct Line {
     user: String,
+    /// What the user was called then, if their token had a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     text: String,
     at_ms: u64,
 }
@@ -55,6 +59,8 @@ struct Room {
     removed: BTreeSet<String>,
     /// The visitors who have the page open.
     here: BTreeSet<String>,
+    /// What members are called. An id from an identity provider is not meant for people.
+    names: BTreeMap<String, String>,
 }
 
 // Version 1 of this entity stored the history in a `VecDeque`.
@@ -67,6 +73,10 @@ impl Room {
         let user = caller(context, user)?;
         if self.owner.is_none() && self.members.is_empty() {
             self.owner = Some(user.clone());
+        }
+
+        if let Some(name) = context.visitor().and_then(name_of) {
+            self.names.insert(user.clone(), name);
         }
 
         let is_new = self.members.insert(user.clone());
@@ -106,7 +116,8 @@ impl Room {
 
         self.leave_when_idle(context, &user);
 
-        let line = Line { user, text, at_ms: context.now_ms() };
+        let name = self.names.get(&user).cloned();
+        let line = Line { user, name, text, at_ms: context.now_ms() };
         let number = self.history.push(line.clone());
         context.publish(Happened::Said(NumberedLine { number, line }));
         Ok(())
@@ -135,6 +146,12 @@ impl Room {
     fn people(&self) -> (Option<String>, Vec<(String, bool)>) {
         let members = self.members.iter().map(|user| (user.clone(), self.here.contains(user)));
         (self.owner.clone(), members.collect())
+    }
+
+    /// Returns the names of the members, by their ids.
+    #[route(allow = is_member)]
+    fn names(&self) -> BTreeMap<String, String> {
+        self.names.clone()
     }
 
     /// Returns the `last` lines of the history. To page backwards, pass the number of a line as `before`.
@@ -179,6 +196,7 @@ impl Room {
     fn drop_member(&mut self, context: &mut Context, user: &str) {
         let was_member = self.members.remove(user);
         if was_member {
+            self.names.remove(user);
             context.cancel_timer(user);
             context.publish(Happened::Left(user));
         }
@@ -205,6 +223,13 @@ fn caller(context: &Context, user: Option<String>) -> Result<String, String> {
         (None, Some(user)) => Ok(user),
         _ => Err("either log in as a visitor, or name a user".to_owned()),
     }
+}
+
+/// Returns the name in a visitor's token. People choose it themselves, so it is only shown, and decides nothing.
+fn name_of(visitor: &Visitor) -> Option<String> {
+    let claims = ["name", "preferred_username", "username", "cognito:username"];
+    let name: String = claims.into_iter().find_map(|claim| visitor.claim(claim))?;
+    Some(name.chars().take(NAME_CHARACTERS_MAX).collect())
 }
 
 fn main() -> std::process::ExitCode {

@@ -15,7 +15,7 @@ async function ask(url, request) {
   return (await fetch(url, { ...request, signal: AbortSignal.timeout(10_000) })).json();
 }
 
-/** @returns {Promise<{ authorization_endpoint: string, token_endpoint: string }>} */
+/** @returns {Promise<{ authorization_endpoint: string, token_endpoint: string, scopes_supported?: string[] }>} */
 function provider() {
   if (!settings.issuer) throw new Error("nobody can log in, because the node has no visitors.issuer");
   return ask(`${settings.issuer.replace(/\/$/, "")}/.well-known/openid-configuration`);
@@ -38,15 +38,20 @@ export async function logIn(name) {
     return location.reload();
   }
 
-  const [url, state, verifier] = [new URL((await provider()).authorization_endpoint), secret(), secret()];
+  const { authorization_endpoint: endpoint, scopes_supported: supported } = await provider();
+  const [url, state, verifier] = [new URL(endpoint), secret(), secret()];
   const challenge = base64url(new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(verifier))));
   sessionStorage.attempt = JSON.stringify({ state, verifier, hash: location.hash });
 
+  // Providers refuse scopes that they do not list. `offline_access` asks for a refresh token, and needs consent.
+  const scopes = ["openid", ...["profile", "offline_access"].filter((scope) => supported?.includes(scope) ?? scope === "profile")];
+  const prompts = scopes.includes("offline_access") ? ["consent"] : [];
   // After a logout, the provider must not take its own session for the next person's.
-  const prompt = sessionStorage.isLoggedOut ? "login consent" : "consent";
-  const wanted = { response_type: "code", scope: "openid profile offline_access", prompt, state };
+  if (sessionStorage.isLoggedOut) prompts.unshift("login");
+
+  const wanted = { response_type: "code", scope: scopes.join(" "), prompt: prompts.join(" "), state };
   const query = { ...client, ...wanted, code_challenge: challenge, code_challenge_method: "S256" };
-  Object.entries(query).forEach(([key, value]) => url.searchParams.set(key, value));
+  Object.entries(query).forEach(([key, value]) => value && url.searchParams.set(key, value));
   location.assign(url);
 }
 
@@ -60,6 +65,14 @@ export async function resume() {
     await fetchTokens({ grant_type: "authorization_code", code: query.get("code") ?? "", code_verifier: attempt.verifier });
   }
   return "token" in sessionStorage;
+}
+
+/** The name in the token, if it is a JWT that has one. @returns {string | undefined} */
+export function ownName() {
+  if (settings.development) return undefined;
+  const payload = atob(sessionStorage.token.split(".")[1].replaceAll("-", "+").replaceAll("_", "/"));
+  const claims = JSON.parse(new TextDecoder().decode(Uint8Array.from(payload, (letter) => letter.charCodeAt(0))));
+  return claims.name ?? claims.preferred_username ?? claims.username ?? claims["cognito:username"];
 }
 
 /** @returns {boolean} */

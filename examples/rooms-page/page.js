@@ -2,7 +2,7 @@
 
 /** @import { App, Status, Stop, types } from "./entities/client.js" */
 import { connect } from "./entities/client.js";
-import { canRenew, getToken, logIn, logOut, resume, settings } from "./login.js";
+import { canRenew, getToken, logIn, logOut, ownName, resume, settings } from "./login.js";
 
 /** @typedef {ReturnType<App["rooms"]>} Room */
 
@@ -52,13 +52,13 @@ function addLines(lines) {
   const fromEnd = scroller.scrollHeight - scroller.scrollTop;
   const staysFromEnd = fromEnd < scroller.clientHeight + 40 || lines.some((line) => line.number < numberOf(list.firstElementChild));
 
-  for (const { number, user, text, at_ms: atMs } of lines) {
+  for (const { number, user, name, text, at_ms: atMs } of lines) {
     let before = list.lastElementChild;
     while (before && numberOf(before) > number) before = before.previousElementSibling;
     if (numberOf(before) === number) continue;
 
     const time = new Date(Number(atMs)).toLocaleTimeString([], { timeStyle: "short" });
-    const item = element("li", element("bdi", user), element("small", time), element("p", text));
+    const item = element("li", element("bdi", name || user), element("small", time), element("p", text));
     item.setAttribute("value", String(number));
     item.classList.toggle("own", user === page.me);
     list.insertBefore(item, before ? before.nextSibling : list.firstChild);
@@ -68,14 +68,15 @@ function addLines(lines) {
   if (staysFromEnd) scroller.scrollTop = scroller.scrollHeight - fromEnd;
 }
 
-/** @param {Room} room @param {[string | null, [string, boolean][]]} people @returns {void} */
-function showPeople(room, [owner, members]) {
+/** @param {Room} room @param {[string | null, [string, boolean][]]} people @param {Map<string, string>} names @returns {void} */
+function showPeople(room, [owner, members], names) {
   const items = members.map(([user, isHere]) => {
-    const item = element("li", element("bdi", user), element("small", isHere ? "here" : "away"));
+    const name = names.get(user) || user;
+    const item = element("li", element("bdi", name), element("small", isHere ? "here" : "away"));
     item.classList.toggle("here", isHere);
     if (owner === page.me && user !== owner) {
       const onclick = () => room.remove({ user }).catch(complain);
-      item.append(Object.assign(element("button", "Remove"), { className: "quiet", ariaLabel: `Remove ${user}`, onclick }));
+      item.append(Object.assign(element("button", "Remove"), { className: "quiet", ariaLabel: `Remove ${name}`, onclick }));
     }
     return item;
   });
@@ -117,9 +118,13 @@ async function enter(app, key) {
     show("join");
     complain(error);
   };
+  /** @type {[string | null, [string, boolean][]]} */
+  let people = [null, []];
+  let names = new Map();
   page.stops.push(
     room.events((event) => "said" in event && addLines([event.said]), { onStart, onError }),
-    room.people.watch({}, (people) => showPeople(room, people), onError),
+    room.names.watch({}, (reply) => showPeople(room, people, (names = new Map(Object.entries(reply)))), onError),
+    room.people.watch({}, (reply) => showPeople(room, (people = reply), names), onError),
     () => starts++,
   );
 
@@ -136,9 +141,10 @@ async function enter(app, key) {
 function start() {
   /** @param {Status} status */
   const onStatus = (status) => {
-    byId("status").textContent = status.connected ? `connected as ${status.visitor}` : "connecting…";
+    byId("status").textContent = status.connected ? `connected as ${ownName() || status.visitor}` : "connecting…";
     byId("status").title = status.connected ? status.url : status.error.message;
     if (status.connected) page.me = status.visitor;
+    else if (status.error.code === "closed") show("login");
     else if (status.error.code === "wrong-token" && !canRenew()) {
       app.$close();
       show("login");

@@ -1,9 +1,10 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo`, `club`, `trip`, `tickets` or `retyped`, or is `earlier-shop` or `present-shop`.
+//! `faulty`, `echo`, `club`, `board`, `trip`, `tickets` or `retyped`, or is `earlier-shop` or `present-shop`.
 //! `LEDGER_RELEASE` is the version that the program states.
 
+mod board;
 mod club;
 mod echo;
 mod faulty;
@@ -167,6 +168,7 @@ fn main() -> std::process::ExitCode {
         Ok("smaller") => modules.entity::<Smaller>(),
         Ok("faulty") => faulty::add(modules.entity::<Account>()),
         Ok("echo") => modules.entity::<echo::Echo>(),
+        Ok(version @ ("first-board" | "second-board")) => board::add(modules, version),
         Ok("club") => club::add(modules),
         Ok(version @ ("first-tickets" | "second-tickets")) => tickets::add(modules, version),
         Ok(version @ ("retyped-before" | "retyped-after")) => retyped::add(modules, version),

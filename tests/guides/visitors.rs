@@ -71,6 +71,26 @@ fn main() -> std::process::ExitCode {
     ringwork::program::run(modules)
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Team {
+    /// Each member, with the id of the last event before they joined.
+    members: Map<String, u64>,
+}
+
+#[ringwork::entity("teams", events(allow = is_member))]
+impl Team {
+    fn admit(&mut self, context: &Context, member: String) {
+        self.members.insert(member, context.last_event_id());
+    }
+}
+
+impl Team {
+    fn is_member(&self, context: &Context) -> bool {
+        let joined_after = context.visitor().and_then(|visitor| self.members.get(visitor.id()));
+        joined_after.is_some_and(|id| id <= context.last_event_id())
+    }
+}
+
 #[test]
 fn staff_do_not_own_other_profiles() {
     let bob = Visitor::for_test("bob").with_claim("staff", true);

@@ -389,8 +389,13 @@ fn values_of_a_type_that_no_setting_takes_are_refused_for_every_key() {
                 Kind::Flag => wrong == "true",
                 // These are checked together.
                 _ => {
-                    let texts =
-                        ["visitors.issuer", "visitors.audience", "visitors.keys", "visitors.id_claim"];
+                    let texts = [
+                        "visitors.issuer",
+                        "visitors.audience",
+                        "visitors.keys",
+                        "visitors.id_claim",
+                        "visitors.audience_claim",
+                    ];
                     texts.contains(&key.name) && wrong == "\"\""
                 }
             };
@@ -441,6 +446,9 @@ fn ends(kind: Kind) -> (Vec<String>, Vec<String>) {
             ]
             .concat(),
         ),
+        // A list of texts, and one of tables.
+        Kind::Origins { max: 0 } => (vec![String::new(), "a,".repeat(16)], vec!["a,".repeat(17)]),
+        Kind::Endpoints { max: 0 } => (texts(&["", "[]", r#"[{"name": "a"}]"#]), texts(&["a", "{}"])),
         Kind::Flag => (texts(&["true", "false"]), texts(&["yes", "1", "TRUE", ""])),
         Kind::Choice(words) => (texts(words), words.iter().map(|word| word.to_ascii_uppercase()).collect()),
         Kind::Name => (

@@ -3,14 +3,15 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
-import { TrustingSocket, WITH_KEY_FILE, cluster, newPort, token, until } from "./support.js";
+import { KEY_FILE, TrustingSocket, WITH_KEY_FILE, cluster, newPort, token, until } from "./support.js";
 
 // The second visitor has the name of the administrator.
 const logins = [undefined, token("ann", { staff: true }), token("root", { roles: ["admin"] })];
 const [, ann, other] = logins;
 const [CLOSED, OWN, VISITORS, ANYBODY] = ["401 403 403", "401 reached 403", "401 reached reached", "reached reached reached"];
 const outcome = (status) => ([0, 401, 403, 429].includes(status) ? status : "reached");
-const UNLIMITED = [...WITH_KEY_FILE, "visitors.requests_per_second=9999"];
+const SECOND = { name: "second", issuer: "second", audience: "app", audience_claim: "azp", keys: KEY_FILE };
+const UNLIMITED = [...WITH_KEY_FILE, "visitors.requests_per_second=9999", "visitors.other_audiences=phone", `visitors.other_providers=${JSON.stringify([SECOND])}`];
 
 /** `/openapi.json` lacks these. */
 const FURTHER_PATHS = `/admin/ui /admin/ui/dashboard.js /stats /mapred /riak /riak/{}/{} /riak/{}/{}/_,_,_ /buckets /buckets/{}/keys
@@ -19,7 +20,7 @@ const FURTHER_PATHS = `/admin/ui /admin/ui/dashboard.js /stats /mapred /riak /ri
   /solr/{}/select /solr/{}/update /solr/{}/update/extract /solr/{}/get /solr/{}/schema /solr/admin/collections /`.split(/\s+/);
 
 /** The ledger also describes entities that it does not host. Their paths are missing files. */
-const NOT_HOSTED = /^\/(accounts|wallets|lists|notes|echoes|entity|trips|orders|stock|cells|seats|shows|tills)/;
+const NOT_HOSTED = /^\/(accounts|boards|wallets|lists|notes|echoes|entity|trips|orders|stock|cells|seats|shows|tills)/;
 
 async function tryAllRoutes(node, admin, further, open) {
   const described = Object.keys((await node.ask("GET", "/openapi.json", admin)).json().paths);

@@ -115,6 +115,17 @@ for (const [how, url] of [["directly", nodes[0].url], ["through nginx", `http://
   });
 }
 
+test("the page asks only for scopes that the provider lists", async () => {
+  const page = await browser.newPage({ ignoreHTTPSErrors: true });
+  const json = { authorization_endpoint: `${nodes[0].url}/ping`, scopes_supported: ["openid", "email", "profile"] };
+  await page.route("**/openid-configuration", (route) => route.fulfill({ json, headers: { "access-control-allow-origin": "*" } }));
+  await page.goto(nodes[0].url);
+
+  const [request] = await Promise.all([page.waitForRequest(/\/ping\?/), page.getByRole("button", { name: "Log in" }).click()]);
+  assert.equal(new URL(request.url()).searchParams.get("scope"), "openid profile");
+  await page.close();
+});
+
 test("an order's page follows its workflow", async () => {
   const { nodes: [node] } = await cluster(process.env.SHOP, 1, ["visitors.development_login=true"], false);
   const page = await browser.newPage({ ignoreHTTPSErrors: true });

@@ -1,4 +1,4 @@
-// A real OpenID provider, whose keys can rotate. Any name logs in.
+// A real OpenID provider, whose keys can rotate. Any name logs in, and gets an id that people cannot read.
 
 import { once } from "node:events";
 import { createServer } from "node:http";
@@ -47,7 +47,9 @@ export class IdentityProvider {
       },
       ttl: { IdToken: this.tokenSeconds, AccessToken: 600, ClientCredentials: 600, Grant: 3600, Interaction: 600, RefreshToken: 3600, Session: 3600 },
       clientBasedCORS: () => true,
-      findAccount: (_, accountId) => ({ accountId, claims: () => ({ sub: accountId }) }),
+      findAccount: (_, accountId) => ({ accountId, claims: () => ({ sub: accountId, name: atob(accountId) }) }),
+      claims: { profile: ["name"] },
+      conformIdTokenClaims: false,
     });
     this.provider.on("grant.success", ({ oidc }) => (this.renewals += oidc.params.grant_type === "refresh_token"));
   }
@@ -62,9 +64,9 @@ export class IdentityProvider {
     if (!request.url.startsWith("/interaction/")) return this.provider.callback()(request, answer);
     if (request.method === "GET") return answer.setHeader("content-type", "text/html").end(FORM);
 
-    const accountId = new URLSearchParams(Buffer.concat(await request.toArray()).toString()).get("name");
+    const accountId = btoa(new URLSearchParams(Buffer.concat(await request.toArray()).toString()).get("name"));
     const grant = new this.provider.Grant({ accountId, clientId: "app" });
-    grant.addOIDCScope("openid offline_access");
+    grant.addOIDCScope("openid profile offline_access");
     await this.provider.interactionFinished(request, answer, { login: { accountId }, consent: { grantId: await grant.save() } });
   }
 

@@ -5,7 +5,7 @@ import { createHmac } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { IdentityProvider } from "./provider.js";
-import { KEY, KEY_FILE, WITH_KEY_FILE, cluster, newKey, nowSeconds, token, until } from "./support.js";
+import { KEY, KEY_FILE, WITH_KEY_FILE, cluster, directory, newKey, newPort, nowSeconds, token, until } from "./support.js";
 
 const { LEDGER } = process.env;
 const ask = (node, login) => node.ask("GET", "/prices/tea", login);
@@ -25,7 +25,7 @@ test("wrong tokens are refused", async () => {
     ...others.map((key) => token("ann", {}, {}, key)),
     token("ä|b", { aud: ["other", "app"], nbf: null, exp: nowSeconds() + 600.5, groups: "x".repeat(9000) }, { typ: "application/AT+JWT", kid: undefined, n: 1 }),
   ];
-  for (const login of right) assert.equal((await ask(node, login)).text, "null");
+  for (const login of right) assert((await node.ask("GET", "/clubs/a/who", login)).json()[0]);
 
   for (const [login, why] of [
     [`${unsigned("none")}.`, /algorithm/],
@@ -49,7 +49,7 @@ test("wrong tokens are refused", async () => {
     ...["", "a\0b", "a".repeat(256)].map((id) => [token(id), /1 to 255/]),
     ["dev:ann", /secured/],
   ]) {
-    const answer = await ask(node, login);
+    const answer = await node.ask("GET", "/clubs/a/who", login);
     assert.deepEqual([answer.status, answer.headers["www-authenticate"]], [401, "Bearer"], String(why));
     assert.match(answer.json().detail, why);
   }
@@ -73,7 +73,7 @@ test("keys rotate under load", async () => {
 
   // Made-up keys must not make a node flood the provider.
   const before = provider.keyRequests;
-  const madeUp = Array.from({ length: 200 }, (_, kid) => token("ann", {}, { kid: `x${kid}` }));
+  const madeUp = Array.from({ length: 200 }, (_, kid) => token("ann", { iss: provider.issuer }, { kid: `x${kid}` }));
   const unknown = [];
   // The provider runs in this process, so 200 TLS handshakes at once could delay it beyond the node's deadlines.
   while (madeUp.length > 0) unknown.push(...(await Promise.all(madeUp.splice(0, 20).map((login) => status(nodes[0], login)))));
@@ -120,4 +120,39 @@ test("wrong settings stop the start", async () => {
   ]) {
     await assert.rejects(cluster(LEDGER, 1, settings), why);
   }
+});
+
+test("the default tokens of common providers are accepted, and their visitors kept apart", async () => {
+  // The settings of each provider, and the claims by which its token names the application.
+  const shapes = {
+    auth0: [{ audience: "https://api" }, { aud: ["https://api", "https://auth0/userinfo"] }],
+    clerk: [{ audience: "https://app", audience_claim: "azp" }, { aud: undefined, azp: "https://app" }],
+    cognito: [{ audience: "client", audience_claim: "client_id" }, { aud: undefined, client_id: "client" }],
+    keycloak: [{ audience: "client", audience_claim: "azp" }, { aud: "account", azp: "client" }],
+    apple: [{ audience: "web", other_audiences: ["ios"], id_claim: "email" }, { aud: "ios", email: "ann", email_verified: "true" }],
+    supabase: [{ audience: "authenticated" }, { aud: "authenticated" }],
+  };
+  const keys = Object.fromEntries(Object.keys(shapes).map((name) => [name, newKey("same", "ES256")]));
+  const providers = Object.entries(shapes).map(([name, [settings]]) => ({ name, issuer: name, keys: `${directory}/${name}.json`, ...settings }));
+  for (const provider of providers) writeFileSync(provider.keys, JSON.stringify({ keys: [keys[provider.name].jwk] }));
+  providers.push({ name: "down", issuer: `http://127.0.0.1:${newPort()}`, audience: "app" });
+
+  const { nodes: [node] } = await cluster(LEDGER, 1, [...WITH_KEY_FILE, `visitors.other_providers=${JSON.stringify(providers)}`]);
+  const who = async (login) => {
+    const answer = (await node.ask("GET", "/clubs/a/who", login)).json();
+    return answer.detail ?? answer[0];
+  };
+  const tokenOf = (name, changes, key = keys[name]) => token("ann", { iss: name, ...shapes[name][1], ...changes }, {}, key);
+
+  assert.equal(await who(token("ann")), "ann");
+  for (const [name, [{ audience, audience_claim: claim = "aud" }]] of Object.entries(shapes)) {
+    assert.equal(await who(tokenOf(name)), `${name}:ann`);
+    assert.match(await who(tokenOf(name, { aud: audience, [claim]: "another" })), /audience/);
+    assert.match(await who(tokenOf(name, { aud: audience, [claim]: undefined })), /no valid claim/);
+    assert.match(await who(token(`${name}:ann`)), /another provider/);
+  }
+  assert.match(await who(tokenOf("clerk", {}, keys.apple)), /signature/);
+  assert.match(await who(tokenOf("apple", { email_verified: "false" })), /email_verified/);
+  assert.match(await who(token("ann", { aud: undefined, azp: "app" })), /no valid claim aud/);
+  assert.match(await doctor(node), /with http:.*no keys are known/);
 });

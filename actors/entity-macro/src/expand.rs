@@ -125,6 +125,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
     let context = method.takes_context.then(|| quote!(context,));
     let (takes_context, allow) = (method.takes_context, visitors::allow(method.guard.as_ref(), state));
     let wait = is_async.then(|| quote!(.await));
+    let argument_names = idents.iter().map(|ident| ident.unraw().to_string());
     let route = method.permission.as_ref().map(|verb| route(&format!("{}.{verb}", entity.name), method));
 
     quote! {
@@ -144,6 +145,8 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 const NAME: &'static str = #name;
                 const WRITES: bool = #writes;
                 const TAKES_CONTEXT: bool = #takes_context;
+                const ARGUMENT_NAMES: ::core::option::Option<&'static [&'static str]> =
+                    ::core::option::Option::Some(&[#(#argument_names),*]);
 
                 #[inline]
                 fn apply(

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Earlier releases cannot read a new variant, so the text tells.
 const DIFFERING_RUN: &str = "the method has run again, and differently: ";
+const ARGUMENTS_OF: &str = "the arguments of ";
 const OF_THE_STORE: &str = "the store cannot be read: ";
 
 /// Why a call has no reply. Only after [`Self::Unknown`] may it have changed anything.
@@ -61,6 +62,19 @@ impl EntityError {
     /// A method has run again, and has not made the same calls to other keys.
     pub(crate) fn differing_run(how: &str) -> Self {
         Self::Failed(format!("{DIFFERING_RUN}{how}"))
+    }
+
+    pub(crate) fn unreadable_arguments(method: &str, why: &dyn std::fmt::Display) -> Self {
+        Self::Wrong(format!("{ARGUMENTS_OF}{method} cannot be read: {why}"))
+    }
+
+    /// Whether the leader lacks a method, or cannot read arguments, that the caller's node has accepted.
+    pub(crate) fn is_of_other_release(&self) -> bool {
+        match self {
+            Self::Wrong(why) => why.starts_with(ARGUMENTS_OF),
+            Self::Refused(why) => why.contains("does it run another version?"),
+            _ => false,
+        }
     }
 
     /// Whether no attempt of the call can succeed any more.

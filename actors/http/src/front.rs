@@ -10,6 +10,7 @@ mod admission;
 pub mod audit;
 #[doc(hidden)]
 pub mod batch;
+mod body_limits;
 pub mod budget;
 pub mod changes;
 mod connection;

@@ -152,6 +152,16 @@ pub struct Security {
     pub requests_forbidden: Counter,
 }
 
+/// See [`Security::recognize`].
+#[derive(PartialEq, Eq)]
+pub(crate) enum Recognized {
+    /// A valid token or certificate.
+    User,
+    /// A name and a password, right or wrong.
+    Password,
+    Nobody,
+}
+
 impl Security {
     /// Creates the state with security not required. `classify` has the modules' functions that map requests to
     /// permissions.
@@ -298,6 +308,15 @@ impl Security {
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
+        }
+    }
+
+    /// What the credentials of a request are. No password is checked, and no failure is counted.
+    pub(crate) fn recognize(&self, request: &AccessRequest) -> Recognized {
+        match self.evaluate(request) {
+            Decision::Made(Ok(_) | Err(Denied::Forbidden { .. })) => Recognized::User,
+            Decision::Made(Err(_)) => Recognized::Nobody,
+            Decision::Password(_) => Recognized::Password,
         }
     }
 

@@ -1,8 +1,9 @@
 //! Visitors: an application's own users, who log in with a token of its identity provider. Nothing about them is
 //! stored. A *guest* is a visitor, or somebody who uses a public route without a login.
 //!
-//! Reading order: `visitor`, `signatures`, `keys`, `token`, `quota`, `routes`, and the login below.
+//! Reading order: `visitor`, `signatures`, `keys`, `token`, `issuer`, `quota`, `routes`, and the login below.
 
+mod issuer;
 pub mod keys;
 pub mod quota;
 pub mod routes;
@@ -10,33 +11,24 @@ mod signatures;
 mod token;
 mod visitor;
 
+pub use issuer::Issuer;
 pub use token::Provider;
 pub use visitor::Visitor;
 
-use keys::KeySet;
 use quota::{Limits, Quotas};
 use ringwork_platform::locks::locked;
-use ringwork_platform::post::Permits;
 use ringwork_platform::telemetry::Counter;
 use ringwork_platform::time::Clock;
 use routes::OpenRoutes;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use token::Rejection;
-use tokio::sync::{Notify, watch};
 
 /// Such a token is only a percent-encoded name.
 const DEVELOPMENT_PREFIX: &str = "dev:";
 const REMEMBERED_MAX: usize = 4096;
-/// How long, and how many, logins wait for a key that may be new.
-const NEW_KEY_WITHIN: Duration = Duration::from_secs(4);
-const WAITING_MAX: usize = 512;
-
 /// What a node's settings say about visitors.
 pub struct Options {
-    /// Without one, no JWT is accepted.
-    pub provider: Option<Provider>,
     /// Whether a name is enough while the cluster is not secured.
     pub has_development_login: bool,
     /// Where browsers reach the nodes.
@@ -64,16 +56,6 @@ pub struct Verified {
     pub key: Option<[u8; 32]>,
 }
 
-/// The keys that a node knows, and why its last attempt to renew them has failed.
-#[derive(Default)]
-struct Known {
-    keys: Arc<KeySet>,
-    failure: Option<String>,
-    /// Counts the attempts that have begun, and is the number of the last one that has ended.
-    begun: u64,
-    ended: u64,
-}
-
 /// The visitors of one node.
 pub struct Visitors {
     /// From the settings.
@@ -82,12 +64,10 @@ pub struct Visitors {
     pub routes: OpenRoutes,
     /// What each guest has used.
     pub quotas: Quotas,
-    /// Notified when a token may have been signed with a new key.
-    pub keys_wanted: Notify,
+    /// Without any, no JWT is accepted.
+    pub issuers: Vec<Arc<Issuer>>,
     /// Tokens that were not accepted.
     pub logins_failed: Counter,
-    known: watch::Sender<Known>,
-    waiting: Arc<Permits>,
     /// By the digest of the token. A signature costs as much as a call.
     remembered: Mutex<HashMap<[u8; 32], Verified>>,
     clock: Clock,
@@ -95,11 +75,56 @@ pub struct Visitors {
 
 impl Visitors {
     /// It knows no key yet.
-    pub fn new(options: Options, routes: OpenRoutes, clock: Clock) -> Self {
-        options.provider.iter().for_each(|_| signatures::install());
-        let (keys_wanted, logins_failed, known, remembered) = Default::default();
-        let (quotas, waiting) = (Quotas::new(options.limits, clock.clone()), Permits::new(WAITING_MAX));
-        Self { options, routes, quotas, keys_wanted, logins_failed, known, waiting, remembered, clock }
+    pub fn new(options: Options, providers: Vec<Provider>, routes: OpenRoutes, clock: Clock) -> Self {
+        Self {
+            issuers: providers.into_iter().map(Issuer::new).collect(),
+            quotas: Quotas::new(options.limits, clock.clone()),
+            logins_failed: Counter::default(),
+            remembered: Mutex::default(),
+            options,
+            routes,
+            clock,
+        }
+    }
+
+    /// The identity providers, in the order of the settings.
+    pub fn providers(&self) -> impl Iterator<Item = &Provider> {
+        self.issuers.iter().map(|issuer| &issuer.provider)
+    }
+
+    /// The issuers, audiences and id claims as three texts, for comparing nodes. `None` without a provider.
+    pub fn accepted_tokens(&self) -> Option<[String; 3]> {
+        let joined = |part: fn(&Provider) -> String| Vec::from_iter(self.providers().map(part)).join("; ");
+        let issuers = joined(|provider| provider.issuer.clone());
+        let audiences = joined(|provider| match provider.audience_claim.as_str() {
+            "aud" => provider.audiences.join(", "),
+            claim => format!("{} in {claim}", provider.audiences.join(", ")),
+        });
+        let ids = joined(|provider| format!("{}{}", provider.id_prefix, provider.id_claim));
+        (!self.issuers.is_empty()).then_some([issuers, audiences, ids])
+    }
+
+    /// The fewest keys that are known of any provider, and why those of one cannot be renewed.
+    pub fn key_status(&self) -> (usize, Option<String>) {
+        let statuses = self.issuers.iter().map(|issuer| issuer.key_status());
+        let fewest = statuses.clone().map(|(count, _)| count).min().unwrap_or(0);
+        (fewest, statuses.filter_map(|(_, failure)| failure).next())
+    }
+
+    /// Whether a token says that it is for this application. It may still be wrong.
+    pub(crate) fn is_meant_for_us(&self, token: &str) -> bool {
+        let claims = token::unverified_claims(token);
+        token.starts_with(DEVELOPMENT_PREFIX)
+            || self
+                .providers()
+                .any(|provider| claims["iss"] == provider.issuer && provider.has_audience_of(&claims))
+    }
+
+    /// The provider to which an id belongs.
+    fn issuer_of(&self, visitor: &Visitor) -> Option<&Arc<Issuer>> {
+        let fitting =
+            self.issuers.iter().filter(|issuer| visitor.id().starts_with(&issuer.provider.id_prefix));
+        fitting.max_by_key(|issuer| issuer.provider.id_prefix.len())
     }
 
     /// The token in a header `Authorization`, unless that has the login of a user.
@@ -108,46 +133,32 @@ impl Visitors {
         let token = token.trim();
 
         // A program without visitors may have a use of its own for JWTs.
-        let is_expected = self.options.provider.is_some() || self.routes.need_tokens();
+        let is_expected = !self.issuers.is_empty() || self.routes.need_tokens();
         let is_ours = token.starts_with(DEVELOPMENT_PREFIX) || token.contains('.') && is_expected;
         (scheme.eq_ignore_ascii_case("bearer") && is_ours).then_some(token)
     }
 
-    /// Replaces the keys by those of `fetch`, or keeps them after an error. Returns whether they have changed.
-    pub async fn renew_keys(&self, fetch: impl Future<Output = Result<KeySet, String>>) -> bool {
-        self.known.send_modify(|known| known.begun += 1);
-        let (fetched, mut has_changed) = (fetch.await, false);
-
-        self.known.send_modify(|known| {
-            known.ended = known.begun;
-            known.failure = fetched.as_ref().err().cloned();
-            if let Ok(keys) = fetched {
-                has_changed = !keys.fingerprints().eq(known.keys.fingerprints());
-                known.keys = Arc::new(keys);
-            }
-        });
-        has_changed
-    }
-
-    /// The number of known keys, and why they cannot be renewed.
-    pub fn key_status(&self) -> (usize, Option<String>) {
-        let known = self.known.borrow();
-        (known.keys.fingerprints().count(), known.failure.clone())
-    }
-
     /// What operators should know, each with whether it needs action now.
     pub fn findings(&self, is_secured: bool) -> Vec<(bool, String)> {
-        let has_provider = self.options.provider.is_some();
-        let of_keys = match self.key_status() {
-            (0, Some(why)) => {
-                Some((true, format!("no visitor can log in, because no keys are known: {why}")))
-            }
-            (_, Some(why)) => {
-                Some((false, format!("the keys cannot be renewed, and the known ones count: {why}")))
-            }
-            (0, None) if has_provider => Some((true, "no key of the identity provider is known".to_owned())),
-            _ => None,
-        };
+        let has_provider = !self.issuers.is_empty();
+        let of_keys = self.issuers.iter().filter_map(|issuer| {
+            let (is_urgent, found) = match issuer.key_status() {
+                (0, Some(why)) => (true, format!("no visitor can log in, because no keys are known: {why}")),
+                (_, Some(why)) => {
+                    (false, format!("the keys cannot be renewed, and the known ones count: {why}"))
+                }
+                (0, None) => (true, "no key of the identity provider is known".to_owned()),
+                _ => return None,
+            };
+            Some((
+                is_urgent,
+                if self.issuers.len() > 1 {
+                    format!("with {}, {found}", issuer.provider.issuer)
+                } else {
+                    found
+                },
+            ))
+        });
         let of_security = match (has_provider, is_secured) {
             (true, false) => {
                 Some("requests without a token pass all guards, because the cluster is not secured")
@@ -161,23 +172,20 @@ impl Visitors {
         let (open, most) = (self.quotas.sockets(), self.options.limits.all_sockets_max);
         let crowded = || format!("visitors have {open} of {most} sockets; raise http.connections_max");
         let of_sockets = (open * 10 > most * 9).then(|| (open >= most, crowded()));
-        of_keys
-            .into_iter()
-            .chain(of_security.map(|found| (false, found.to_owned())))
-            .chain(of_sockets)
-            .collect()
+        of_keys.chain(of_security.map(|found| (false, found.to_owned()))).chain(of_sockets).collect()
     }
 
     /// For how long a login still counts. The error says why it no longer does.
     pub fn time_left(&self, verified: &Verified, is_secured: bool) -> Result<Duration, &'static str> {
-        let tolerance = self.options.provider.as_ref().map_or(Duration::ZERO, |it| it.clock_tolerance);
+        let issuer = self.issuer_of(&verified.visitor);
+        let tolerance = issuer.map_or(Duration::ZERO, |it| it.provider.clock_tolerance);
         let ends = Duration::from_millis(verified.expires_ms) + tolerance;
         let left = ends.saturating_sub(Duration::from_millis(self.clock.wall_ms()));
 
         match verified.key {
             None if is_secured => Err("a secured cluster has no login for development"),
             None if !self.options.has_development_login => Err("visitors.development_login is off"),
-            Some(key) if !self.known.borrow().keys.fingerprints().any(|known| known == key) => {
+            Some(key) if !issuer.is_some_and(|issuer| issuer.has_key(key)) => {
                 Err("the identity provider has withdrawn its key")
             }
             _ if left.is_zero() => Err(token::EXPIRED),
@@ -201,26 +209,28 @@ impl Visitors {
 
     async fn verify(&self, token: &str) -> Result<Verified, LoginError> {
         let no_provider = || LoginError::Wrong("this node has no visitors.issuer".to_owned());
-        let provider = self.options.provider.as_ref().ok_or_else(no_provider)?;
+        let first = self.issuers.first().ok_or_else(no_provider)?;
         let digest = keys::sha256(token.as_bytes());
         if let Some(verified) = locked(&self.remembered).get(&digest) {
             return Ok(verified.clone());
         }
 
-        let check = || {
-            let keys = self.known.borrow().keys.clone();
-            provider.check(token, &keys, self.clock.wall_ms())
+        let claims = token::unverified_claims(token);
+        let issuer = match self.issuers.iter().find(|issuer| claims["iss"] == issuer.provider.issuer) {
+            Some(issuer) => issuer,
+            None if claims["iss"].is_string() => {
+                let expected =
+                    Vec::from_iter(self.providers().map(|provider| format!("{:?}", provider.issuer)));
+                return Err(LoginError::Wrong(format!("its issuer is not {}", expected.join(" or "))));
+            }
+            // Any provider can say what is wrong with it.
+            None => first,
         };
-        let mut checked = check();
-        if let Err(Rejection::Signature) = checked {
-            // Some providers keep the id of a key that they replace.
-            self.keys_wanted.notify_one();
+
+        let verified = issuer.verify(token, &self.clock).await?;
+        if !self.issuer_of(&verified.visitor).is_some_and(|owner| Arc::ptr_eq(owner, issuer)) {
+            return Err(LoginError::Wrong("its id begins with the name of another provider".to_owned()));
         }
-        if let Err(Rejection::UnknownKey) = checked {
-            self.wait_for_keys().await.ok_or(LoginError::Unchecked)?;
-            checked = check();
-        }
-        let verified = checked.map_err(|rejection| LoginError::Wrong(rejection.to_string()))?;
 
         let mut remembered = locked(&self.remembered);
         if remembered.len() >= REMEMBERED_MAX {
@@ -228,16 +238,5 @@ impl Visitors {
         }
         remembered.insert(digest, verified.clone());
         Ok(verified)
-    }
-
-    /// An attempt that has begun before the token came may lack its key, so only a later one counts.
-    async fn wait_for_keys(&self) -> Option<()> {
-        let (_place, mut changes) = (self.waiting.take()?, self.known.subscribe());
-        let begun = changes.borrow().begun;
-        self.keys_wanted.notify_one();
-
-        let renewed =
-            tokio::time::timeout(NEW_KEY_WITHIN, changes.wait_for(|known| known.ended > begun)).await;
-        renewed.ok()?.ok()?.failure.is_none().then_some(())
     }
 }

@@ -2,6 +2,7 @@
 //! Built-in and custom modules use the same interface.
 
 mod declarations;
+mod files;
 mod identity;
 mod open;
 
@@ -121,7 +122,7 @@ struct Rest {
     permissions: Vec<Classify>,
     open_routes: Vec<OpenRoute>,
     opened_by_author: Option<OpenRoute>,
-    folders: Vec<open::Folder>,
+    folders: Vec<files::Folder>,
     keys_of_paths: Vec<KeyOfPath>,
     plain_routes: Option<MakePlainRoutes>,
     ports: Vec<(Port, MakeServe)>,
@@ -584,7 +585,7 @@ impl Hosted {
             stopping.extend(module.stopping);
             folders.extend(module.folders);
         }
-        all.extend(open::routes_of(folders));
+        all.extend(files::routes_of(folders, app));
         (all, stopping)
     }
 }

@@ -101,8 +101,11 @@ pub struct Context {
     key: String,
     user: Option<String>,
     pub(crate) visitor: Option<Visitor>,
+    /// The call is that of a guest, or a read for subscribers.
+    pub(crate) is_guest: bool,
     now_ms: u64,
     pub(crate) missed_beats: u64,
+    pub(crate) last_event_id: u64,
     pub(crate) starter: Starter,
     caller: Option<Arc<Caller>>,
     origin: Option<Arc<Origin>>,
@@ -122,7 +125,8 @@ impl Context {
         let context =
             Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
         let visitor = call.guest().and_then(|guest| guest.0.clone());
-        Self { user: call.user.clone(), visitor, origin, caller: Some(caller.clone()), ..context }
+        let is_guest = call.visit.is_some();
+        Self { user: call.user.clone(), visitor, is_guest, origin, caller: Some(caller.clone()), ..context }
     }
 
     pub(crate) fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
@@ -130,8 +134,10 @@ impl Context {
             key: key.to_owned(),
             user: None,
             visitor: None,
+            is_guest: false,
             now_ms,
             missed_beats: 0,
+            last_event_id: 0,
             starter: Starter::new(id, now_ms),
             caller: None,
             origin: None,
@@ -169,6 +175,14 @@ impl Context {
     /// In the call of a repeating timer: the further beats that are over, and get no call of their own. Otherwise 0.
     pub fn missed_beats(&self) -> u64 {
         self.missed_beats
+    }
+
+    /// The id of the key's newest event, including those that this call has published; 0 before the first one.
+    ///
+    /// In the guard of events it is the id after which the subscriber wants them. So a guard that compares it with the
+    /// id at which a member has joined keeps them from replaying earlier events.
+    pub fn last_event_id(&self) -> u64 {
+        self.last_event_id + self.effects.events.len() as u64
     }
 
     /// The shared value or the settings of this type. It panics if the program has registered none.

@@ -3,7 +3,8 @@
 use crate::error::EntityError;
 use ringwork_core::internal::value::{self, EncodeError, Readers};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use std::collections::BTreeMap;
 
 pub(crate) use value::{JSON_PREFIX, NAMED_PREFIX};
 
@@ -63,6 +64,24 @@ pub(crate) fn arguments_as_written(message: &impl Serialize, json: &[u8]) -> Res
         EntityError::limit("bytes of arguments as JSON", json.len(), WRITTEN_BYTES_MAX)?;
     }
     Ok([JSON_PREFIX, json].concat())
+}
+
+/// A new page can reach an old leader through a new node. serde would skip an argument that the page relies on.
+pub(crate) fn refuse_later_arguments(
+    method: &str,
+    names: &[&str],
+    arguments: &[u8],
+) -> Result<(), EntityError> {
+    let json = arguments.strip_prefix(JSON_PREFIX);
+    let given: BTreeMap<String, Option<IgnoredAny>> =
+        json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
+
+    match given.iter().find(|(name, value)| value.is_some() && !names.contains(&name.as_str())) {
+        Some((name, _)) => Err(EntityError::Refused(format!(
+            "at the leader, {method} has no argument {name}; does it run another version?"
+        ))),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

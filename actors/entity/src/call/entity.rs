@@ -212,6 +212,9 @@ pub trait Message: Value {
     /// Whether its reply can depend on the caller.
     #[doc(hidden)]
     const TAKES_CONTEXT: bool = true;
+    /// The names of its arguments, if they are known.
+    #[doc(hidden)]
+    const ARGUMENT_NAMES: Option<&'static [&'static str]> = None;
 
     /// Calls the method on a state and a context, for a test of a workflow; `None` if it awaits.
     #[doc(hidden)]

@@ -363,9 +363,13 @@ fn before_call(
 }
 
 async fn run<M: Handle>(mut input: Input) -> Result<Outcome, EntityError> {
-    let message: M = value::read(&input.arguments).map_err(|error| {
-        EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
-    })?;
+    if let Some(names) = M::ARGUMENT_NAMES
+        && input.context.is_guest
+    {
+        super::encoding::refuse_later_arguments(M::NAME, names, &input.arguments)?;
+    }
+    let message: M =
+        value::read(&input.arguments).map_err(|error| EntityError::unreadable_arguments(M::NAME, &error))?;
     let (mut entity, stored) = load::<M::Entity>(input.stored.as_deref(), &input.access)?;
     let before = before_call(&entity, stored.filter(|_| M::WRITES), &input.access)?;
 

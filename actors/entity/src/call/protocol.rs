@@ -420,7 +420,8 @@ pub(crate) enum Purpose {
 pub(crate) struct Observed {
     /// It orders the reads of a key.
     pub(crate) at: Tick,
-    /// For each guest.
+    /// For each guest. False in an own read says that the content is from before a deletion, and no guard has seen
+    /// the present state.
     pub(crate) allowed: Vec<bool>,
     pub(crate) content: Content,
     /// Whether the entity wants to know that the guest is here.

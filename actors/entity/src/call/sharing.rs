@@ -81,9 +81,14 @@ async fn keep_reading(caller: Arc<Caller>, topic: Arc<Topic>) {
     loop {
         let (begun, changes) = (caller.node.clock.moment(), locked(&topic.state).changes);
         let mut subscribers = topic.subscribers();
-        subscribers.retain(|subscriber| locked(&subscriber.inbox).takes_shared);
+        subscribers.retain(|subscriber| {
+            let mut inbox = locked(&subscriber.inbox);
+            inbox.read_begun = inbox.read_begun.max(begun);
+            inbox.takes_shared
+        });
 
-        let read = read_within_quota(&caller, &topic, &subscribers, (begun, changes)).await.map(Shared::of);
+        let read = read_within_quota(&caller, &topic, &subscribers, (begun, changes)).await;
+        let read = read.map(|observed| Shared::of(observed, begun));
         match &read {
             Some(read) => subscribers.iter().for_each(|subscriber| subscriber.give(read)),
             None => {

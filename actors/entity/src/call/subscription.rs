@@ -11,6 +11,7 @@ use futures_util::future::OptionFuture;
 use ringwork_core::wire::codec;
 use ringwork_http::visitors::quota::Quota;
 use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
 use std::sync::Arc;
 
 /// What a subscription has got so far.
@@ -21,6 +22,7 @@ pub(crate) struct Progress {
     /// Of the last reply: when it was read, and its hash.
     reply: Option<(Tick, u128)>,
     pub(crate) has_begun: bool,
+    read_begun: Moment,
 }
 
 pub(crate) struct Subscription {
@@ -73,11 +75,12 @@ impl Subscription {
         loop {
             let given = {
                 let mut inbox = locked(&self.subscriber.inbox);
+                inbox.note_delivered(self.progress.read_begun);
                 self.must_read |= !inbox.takes_shared;
                 inbox.reads.pop_front()
             };
             let read = match given {
-                _ if self.must_read => Shared::of(Box::pin(self.read()).await?),
+                _ if self.must_read => Box::pin(self.read()).await?,
                 Some(read) => read,
                 None => {
                     self.subscriber.wake.notified().await;
@@ -85,6 +88,7 @@ impl Subscription {
                 }
             };
 
+            self.progress.read_begun = self.progress.read_begun.max(read.begun);
             if self.advance(&read.observed) | !std::mem::replace(&mut self.progress.has_begun, true) {
                 return Ok(read);
             }
@@ -117,14 +121,17 @@ impl Subscription {
         false
     }
 
-    async fn read(&mut self) -> Result<Observed, EntityError> {
+    async fn read(&mut self) -> Result<Arc<Shared>, EntityError> {
         let quota = self.subscriber.quota.as_deref();
         let reading = OptionFuture::from(quota.map(Quota::read)).await;
+
+        let begun = self.caller.node.clock.moment();
 
         // A change from now on is not lost: it brings a shared read, or ends `takes_shared` again.
         let guest = {
             let mut inbox = locked(&self.subscriber.inbox);
             (inbox.takes_shared, inbox.last_id) = (true, None);
+            inbox.read_begun = begun;
             inbox.reads.clear();
             inbox.guest.clone()
         };
@@ -148,15 +155,17 @@ impl Subscription {
 
         self.must_read = false;
         if let Content::Events { page, newest } = &observed.content {
-            self.must_read = page.last_id() < *newest;
+            self.must_read = page.last_id() < *newest || observed.allowed == [false];
             locked(&self.subscriber.inbox).last_id = Some(*newest);
         }
-        Ok(observed)
+        Ok(Shared::of(observed, begun))
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        locked(&self.subscriber.inbox).note_delivered(Moment::MAX);
+
         let mut table = locked(&self.caller.topics(self.group).table);
         let mut state = locked(&self.topic.state);
         state.subscribers.remove(&self.number);

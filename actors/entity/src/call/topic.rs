@@ -8,7 +8,9 @@ use ringwork_http::visitors::quota::Quota;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Poll, Waker};
 use tokio::sync::Notify;
 
 /// A subscriber that lets more pages wait reads by itself.
@@ -81,11 +83,13 @@ impl Topic {
 pub(crate) struct Shared {
     pub(crate) observed: Observed,
     pub(crate) text: OnceLock<Vec<u8>>,
+    /// The read has all writes that were answered before this time.
+    pub(crate) begun: Moment,
 }
 
 impl Shared {
-    pub(crate) fn of(observed: Observed) -> Arc<Self> {
-        Arc::new(Self { observed, text: OnceLock::new() })
+    pub(crate) fn of(observed: Observed, begun: Moment) -> Arc<Self> {
+        Arc::new(Self { observed, text: OnceLock::new(), begun })
     }
 }
 
@@ -106,12 +110,46 @@ pub(crate) struct Inbox {
     pub(crate) reads: VecDeque<Arc<Shared>>,
     /// The last event that it has or was given, once it has caught up.
     pub(crate) last_id: Option<u64>,
+    /// When the newest read for it has begun, and when the newest one that it has passed on.
+    pub(crate) read_begun: Moment,
+    delivered: Moment,
+    /// Of [`Subscriber::until_delivered`].
+    waiter: Option<Waker>,
+}
+
+impl Inbox {
+    pub(crate) fn note_delivered(&mut self, read_begun: Moment) {
+        self.delivered = read_begun;
+        self.waiter.take().into_iter().for_each(Waker::wake);
+    }
 }
 
 impl Subscriber {
+    /// Makes sure of a read that begins after this time.
+    pub(crate) fn read_after(&self, time: Moment) {
+        if locked(&self.inbox).read_begun <= time {
+            self.read_alone();
+        }
+    }
+
+    /// Completes when it has passed on such a read, or has ended. One task at a time may wait.
+    pub(crate) async fn until_delivered(&self, after: Moment) {
+        poll_fn(|context| {
+            let mut inbox = locked(&self.inbox);
+            if inbox.delivered > after {
+                return Poll::Ready(());
+            }
+            inbox.waiter = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await
+    }
+
     pub(crate) fn read_alone(&self) {
         let mut inbox = locked(&self.inbox);
-        *inbox = Inbox { guest: inbox.guest.take(), ..Inbox::default() };
+        inbox.takes_shared = false;
+        inbox.reads = VecDeque::new();
+        inbox.last_id = None;
         self.wake.notify_one();
     }
 

@@ -4,25 +4,24 @@
 use crate::call::client::Key;
 use crate::call::following::{Event, Follower};
 use crate::error::EntityError;
-use actix_http::ws::{self, CloseCode, Codec, Frame, Message};
-use actix_web::body::BodyStream;
+use crate::service::socket::message::Incoming;
+use crate::service::socket::transport::{self, Transport};
+use actix_http::ws::{CloseCode, CloseReason, OpCode};
 use actix_web::http::header::UPGRADE;
-use actix_web::web::{Bytes, BytesMut, Data, Payload};
+use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
-use ringwork_http::front::{AppState, Problem, event_stream};
+use ringwork_http::front::{AppState, Problem, access, event_stream};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio_util::codec::{Decoder, Encoder};
 
 /// It also shows that a client has gone.
 const PING_EVERY: Duration = Duration::from_secs(5);
 /// How soon a browser connects again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Clients only send pings and the end.
-const RECEIVED_BYTES_MAX: usize = 4096;
 
 enum Pushed {
     /// With the id after which the events follow, so that a client can resume before it has got any.
@@ -57,64 +56,71 @@ fn server_sent(pushed: Pushed) -> event_stream::Event {
     }
 }
 
-fn close(code: CloseCode, why: &str) -> Message {
-    Message::Close(Some((code, &why[..why.floor_char_boundary(120)]).into()))
+fn reason(code: CloseCode, why: &str) -> CloseReason {
+    (code, &why[..why.floor_char_boundary(120)]).into()
 }
 
-fn socket_message(pushed: Pushed) -> Message {
-    Message::Text(match pushed {
-        Pushed::Start(id) => format!(r#"{{"event":"start","id":{id}}}"#).into(),
-        Pushed::Event(Event { id, json }) => {
-            format!(r#"{{"event":"message","id":{id},"data":{json}}}"#).into()
-        }
-        Pushed::Behind(id) => format!(r#"{{"event":"behind","id":{id}}}"#).into(),
-        Pushed::End(why) => return close(CloseCode::Again, &why),
-    })
-}
+/// Returns why the socket has to close.
+async fn send_events(transport: &mut Transport, follower: Follower) -> CloseReason {
+    let output = transport.output.clone();
+    let mut pushed = pin!(pushed(follower));
 
-/// The answer to the client's next frame that needs one.
-async fn answer(payload: &mut Payload, received: &mut BytesMut) -> Message {
     loop {
-        match Codec::new().max_size(RECEIVED_BYTES_MAX).decode(received) {
-            Ok(Some(Frame::Ping(bytes))) => return Message::Pong(bytes),
-            Ok(Some(Frame::Pong(_))) => {}
-            Ok(Some(Frame::Close(reason))) => return Message::Close(reason),
-            Ok(None) if received.len() < RECEIVED_BYTES_MAX => match payload.next().await {
-                Some(Ok(bytes)) => received.extend_from_slice(&bytes),
-                _ => return Message::Close(None),
+        let next = async {
+            output.until_drained().await;
+            pushed.next().await
+        };
+        // Events come first, so that all of a page go out in one write.
+        tokio::select! {
+            biased;
+            Some(pushed) = next => match socket_message(pushed) {
+                Ok(text) => output.frame(OpCode::Text, text.as_bytes()),
+                Err(why) => return reason(CloseCode::Again, &why),
             },
-            _ => return close(CloseCode::Unsupported, "this socket only sends events; use POST for calls"),
+            incoming = poll_fn(|context| transport.poll_next(context, true)) => match incoming {
+                Ok(Incoming::Ping(bytes)) => output.frame(OpCode::Pong, &bytes),
+                Ok(Incoming::Pong) => {}
+                Ok(Incoming::Close) => return CloseCode::Normal.into(),
+                _ => return reason(CloseCode::Unsupported, "this socket only sends events; use POST for calls"),
+            },
+            () = tokio::time::sleep(PING_EVERY) => if !output.is_busy() {
+                output.frame(OpCode::Ping, &[]);
+            },
         }
     }
 }
 
-fn frames(
-    pushed: impl Stream<Item = Pushed>,
-    payload: Payload,
-    closing: watch::Receiver<bool>,
-) -> impl Stream<Item = Result<Bytes, ws::ProtocolError>> {
-    stream::unfold(Some((Box::pin(pushed), payload, BytesMut::new(), closing)), async |state| {
-        let (mut pushed, mut payload, mut received, mut closing) = state?;
-        let message = tokio::select! {
-            biased;
-            answer = answer(&mut payload, &mut received) => answer,
-            _ = closing.wait_for(|is_closing| *is_closing) => close(CloseCode::Again, "the node stops"),
-            next = pushed.next() => socket_message(next?),
-            () = tokio::time::sleep(PING_EVERY) => Message::Ping(Bytes::new()),
-        };
+/// The error is why the events end.
+fn socket_message(pushed: Pushed) -> Result<String, String> {
+    match pushed {
+        Pushed::Start(id) => Ok(format!(r#"{{"event":"start","id":{id}}}"#)),
+        Pushed::Event(Event { id, json }) => Ok(format!(r#"{{"event":"message","id":{id},"data":{json}}}"#)),
+        Pushed::Behind(id) => Ok(format!(r#"{{"event":"behind","id":{id}}}"#)),
+        Pushed::End(why) => Err(why),
+    }
+}
 
-        let goes_on = !matches!(message, Message::Close(_));
-        let mut frame = BytesMut::new();
-        let encoded = Codec::new().encode(message, &mut frame).map(|()| frame.freeze());
-        Some((encoded, goes_on.then_some((pushed, payload, received, closing))))
-    })
+async fn open_socket(state: &Data<AppState>, request: &HttpRequest, follower: Follower) -> Problem {
+    let denied = access::until_revoked(state, request);
+    let mut closing = state.closing.clone();
+
+    let serve = async move |mut transport: Transport| {
+        let reason = tokio::select! {
+            biased;
+            () = denied => reason(CloseCode::Policy, "the login no longer allows this"),
+            _ = closing.wait_for(|is_closing| *is_closing) => reason(CloseCode::Again, "the node stops"),
+            reason = send_events(&mut transport, follower) => reason,
+        };
+        transport.close(reason).await;
+    };
+    // Clients only send pings and the end, so their messages need no room for a body.
+    transport::upgrade(request, 0, state.core.spawner.clone(), |transport| Box::pin(serve(transport))).await
 }
 
 pub(crate) async fn follow(
     key: Key,
     state: Data<AppState>,
     request: HttpRequest,
-    payload: Payload,
 ) -> Result<HttpResponse, Problem> {
     let after = Query::parse_only(&request, &["after"])?.number("after", 0, u64::MAX)?;
     let resumed =
@@ -128,10 +134,8 @@ pub(crate) async fn follow(
     if request.headers().contains_key(UPGRADE) {
         // Browsers let any page open a socket.
         input::same_origin(&request)?;
-        let mut response = ws::handshake(request.head())
-            .map_err(|error| Problem::bad_request("bad-header", error.to_string()))?;
-        let frames = frames(pushed(follower.await?), payload, state.closing.clone());
-        return Ok(HttpResponse::from(response.body(BodyStream::new(frames))).map_into_boxed_body());
+        transport::verify_handshake(&request)?;
+        return Err(Box::pin(open_socket(&state, &request, follower.await?)).await);
     }
 
     match follower.await {

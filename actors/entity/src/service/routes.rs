@@ -195,8 +195,8 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
             config.service(only_get(&format!("/{entity}/{}", route.index.name), web::get().to(find)));
         }
         if E::HAS_EVENTS_ROUTE {
-            let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
-                crate::service::push::follow(key_in(&request, &entities)?, state, request, payload).await
+            let follow = async |entities: Entities<E>, state, request: HttpRequest| {
+                crate::service::push::follow(key_in(&request, &entities)?, state, request).await
             };
             let route = only_get(&path(entity, "events"), web::get().to(follow));
             config.service(route.name(ringwork_http::front::event_stream::ROUTE_NAME));

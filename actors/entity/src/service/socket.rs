@@ -2,30 +2,29 @@
 //! docs/browsers.md has the protocol.
 //!
 //! Reading order: `message` (what clients send), `transport` with `broadcast`, `operation` (one call or subscription),
-//! `session`.
+//! `replies`, `session`.
 
 mod broadcast;
 pub(crate) mod message;
 mod operation;
+mod replies;
 mod session;
-mod transport;
+pub(super) mod transport;
 
 use crate::service::catalog::OpenEntity;
 use crate::service::{admin, typescript};
-use actix_http::ws;
 use actix_web::http::Method;
-use actix_web::http::header::{CACHE_CONTROL, SEC_WEBSOCKET_KEY};
+use actix_web::http::header::CACHE_CONTROL;
 use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_http::front::guest::Peer;
 use ringwork_http::front::input::{self, Query};
-use ringwork_http::front::{AppState, Problem, only_get, take_connection};
+use ringwork_http::front::{AppState, Problem, only_get};
 use ringwork_http::visitors::Options;
 use ringwork_http::visitors::routes::Audience;
 use ringwork_server::modules::Module;
 use serde_json::json;
 use session::Session;
-use transport::Transport;
 
 const SOCKET: &str = "/entities/socket";
 const CLIENT: &str = "/entities/client.js";
@@ -60,10 +59,11 @@ async fn client(state: Data<AppState>) -> Result<HttpResponse, Problem> {
 }
 
 async fn login(state: Data<AppState>) -> Result<HttpResponse, Problem> {
-    let Options { provider, has_development_login, urls, .. } = options(&state)?;
+    let Options { has_development_login, urls, .. } = options(&state)?;
+    let provider = state.security.visitors().and_then(|visitors| visitors.providers().next());
     Ok(HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-cache")).json(json!({
-        "issuer": provider.as_ref().map(|provider| &provider.issuer),
-        "audience": provider.as_ref().map(|provider| &provider.audience),
+        "issuer": provider.map(|provider| &provider.issuer),
+        "audience": provider.and_then(|provider| provider.audiences.first()),
         "development": *has_development_login && !state.security.is_required(),
         "urls": urls,
     })))
@@ -71,12 +71,7 @@ async fn login(state: Data<AppState>) -> Result<HttpResponse, Problem> {
 
 async fn open(state: Data<AppState>, request: HttpRequest) -> Result<HttpResponse, Problem> {
     Query::parse_only(&request, &[])?;
-    ws::verify_handshake(request.head()).map_err(|error| {
-        Problem::bad_request(
-            "bad-header",
-            format!("{error}; a proxy must pass on Upgrade, see docs/browsers.md"),
-        )
-    })?;
+    transport::verify_handshake(&request)?;
 
     // Browsers let any page open a socket, which would reach public methods behind a firewall.
     let origin = input::header(&request, "origin")?.unwrap_or_default();
@@ -84,12 +79,11 @@ async fn open(state: Data<AppState>, request: HttpRequest) -> Result<HttpRespons
         input::same_origin(&request)?;
     }
 
-    let key = request.headers().get(SEC_WEBSOCKET_KEY).map(|key| key.as_bytes());
-    let accept = ws::hash_key(key.unwrap_or_default());
-    let (peer, local) = (Peer::of(&state, &request), admin::consensus(&state)?.local.clone());
-    let taken = take_connection(&request, move |stream| {
-        let transport = Transport::accept(stream, &accept, state.body_bytes_max, state.core.spawner.clone());
-        Box::pin(Session::new(state, &local, peer, transport).run())
-    });
-    Err(taken.await)
+    let peer = Peer::of(&state, &request);
+    let local = admin::consensus(&state)?.local.clone();
+    let upgraded =
+        transport::upgrade(&request, state.body_bytes_max, state.core.spawner.clone(), move |transport| {
+            Box::pin(Session::new(state, &local, peer, &transport).run(Box::new(transport)))
+        });
+    Err(upgraded.await)
 }

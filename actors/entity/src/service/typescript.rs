@@ -9,6 +9,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::path::Path;
+use std::sync::OnceLock;
 use types::{comment, declarations, property, type_of};
 
 const SCRIPT: &str = include_str!("typescript/client.js");
@@ -22,8 +23,10 @@ pub(super) fn script(entities: &[&OpenEntity]) -> String {
         let events = audience(&entity.events.0).map(|_| ("events", "events"));
         (entity.present_name, Value::from_iter(methods.chain(events)))
     });
+    let script =
+        SCRIPT.replace(r#"INTERFACE = """#, &format!("INTERFACE = {:?}", interface_digest(entities)));
     HEAD.to_owned()
-        + &SCRIPT.replace("ENTITIES = {}", &format!("ENTITIES = {:#}", Value::from_iter(described)))
+        + &script.replace("ENTITIES = {}", &format!("ENTITIES = {:#}", Value::from_iter(described)))
 }
 
 /// A field with a default can be left out of an argument, but is in each reply. So a type has two forms.
@@ -72,6 +75,29 @@ impl Generators {
     }
 }
 
+/// The types of these entities, and the names of what has a type without a schema.
+fn declare(entities: &[&OpenEntity]) -> (String, Vec<String>) {
+    let of_replies = SchemaSettings::default().for_serialize().into_generator();
+    let mut generators =
+        Generators { input: SchemaGenerator::default(), output: of_replies, untyped: Vec::new() };
+    let members = String::from_iter(entities.iter().map(|entity| generators.entity(entity)));
+
+    let types = format!(
+        "export interface App {{\n{members}}}\n\n\
+         /** The program's types in replies, errors and events. */\n{}\n/** The same as arguments. */\n{}",
+        declarations("types", generators.output.definitions()),
+        declarations("input", generators.input.definitions()),
+    );
+    (types, generators.untyped)
+}
+
+/// It changes with any method or type that visitors can use, so a client and a node can tell that they differ.
+/// A process always passes the same entities.
+pub(super) fn interface_digest(entities: &[&OpenEntity]) -> &'static str {
+    static DIGEST: OnceLock<String> = OnceLock::new();
+    DIGEST.get_or_init(|| format!("{:x}", xxhash_rust::xxh3::xxh3_64(declare(entities).0.as_bytes())))
+}
+
 pub(super) fn write(directory: &Path, output: &mut dyn Write) -> Result<(), CliError> {
     let entities = OpenEntity::all(None);
     if entities.is_empty() {
@@ -80,16 +106,8 @@ pub(super) fn write(directory: &Path, output: &mut dyn Write) -> Result<(), CliE
         ));
     }
 
-    let of_replies = SchemaSettings::default().for_serialize().into_generator();
-    let mut generators =
-        Generators { input: SchemaGenerator::default(), output: of_replies, untyped: Vec::new() };
-    let members = String::from_iter(entities.iter().map(|entity| generators.entity(entity)));
-    let types = format!(
-        "{HEAD}{TYPES}\nexport interface App {{\n{members}}}\n\n\
-         /** The program's types in replies, errors and events. */\n{}\n/** The same as arguments. */\n{}",
-        declarations("types", generators.output.definitions()),
-        declarations("input", generators.input.definitions()),
-    );
+    let (types, untyped) = declare(&entities);
+    let types = format!("{HEAD}{TYPES}\n{types}");
 
     for (name, text) in [("client.js", script(&entities)), ("client.d.ts", types)] {
         let path = directory.join(name);
@@ -104,8 +122,8 @@ pub(super) fn write(directory: &Path, output: &mut dyn Write) -> Result<(), CliE
         write_line(output, &format!("wrote {}", path.display()))?;
     }
 
-    if !generators.untyped.is_empty() {
-        let names = generators.untyped.join(", ");
+    if !untyped.is_empty() {
+        let names = untyped.join(", ");
         write_line(
             output,
             &format!("some types of {names} are `unknown`: derive `JsonSchema`, and give events a `type`"),

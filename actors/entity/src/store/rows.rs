@@ -153,6 +153,11 @@ impl Address {
         self.row(EVENT, [&id.to_be_bytes(), &[]])
     }
 
+    /// The state of a deleted key, for the guard of its events through this id.
+    pub(crate) fn deleted_state(&self, through: u64) -> Bytes {
+        self.row(EVENT, [&through.to_be_bytes(), b"s"])
+    }
+
     pub(crate) fn present(&self, visitor: &str) -> Bytes {
         self.row(PRESENT, [visitor.as_bytes(), &[]])
     }

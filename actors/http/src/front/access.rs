@@ -77,7 +77,11 @@ pub(super) fn certificate<'a>(request: &HttpRequest, exchange: Option<&'a Exchan
 }
 
 /// Collects the inputs of the security checks.
-fn access_request(state: &AppState, request: &HttpRequest, exchange: Option<&Exchange>) -> AccessRequest {
+pub(super) fn access_request(
+    state: &AppState,
+    request: &HttpRequest,
+    exchange: Option<&Exchange>,
+) -> AccessRequest {
     AccessRequest {
         method: request.method().clone(),
         path: request.uri().path().to_owned(),
@@ -252,7 +256,12 @@ pub fn require(state: &AppState, request: &HttpRequest, needed: Needed) -> Resul
     Caller::of(state, request).require(|| needed)
 }
 
-/// Completes when an admitted request would be refused.
+/// Completes when an admitted request would be refused. For a handler that takes its connection over.
+pub fn until_revoked(state: &web::Data<AppState>, request: &HttpRequest) -> impl Future<Output = ()> + use<> {
+    until_denied(state, request, Exchange::of(request).as_deref())
+}
+
+/// The same with the request's exchange.
 pub(super) fn until_denied(
     state: &web::Data<AppState>,
     request: &HttpRequest,

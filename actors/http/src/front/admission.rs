@@ -3,6 +3,7 @@
 //! and little memory.
 
 use super::AppState;
+use super::body_limits::BodyLimits;
 use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, http2_refused};
 use super::event_stream;
 use super::guest::Guest;
@@ -12,6 +13,7 @@ use super::problem::{OUTCOME, Problem};
 use super::traffic::outcome_with;
 use super::unread::Unread;
 use super::{access, audit};
+use crate::visitors::routes::Audience;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
 use actix_web::http::header::{HeaderName, HeaderValue, UPGRADE};
@@ -100,6 +102,14 @@ fn always_open(request: &HttpRequest) -> bool {
     access::is_public(request) || access::is_for_operators(request)
 }
 
+/// A node that starts or stops still serves the files of a page, because a browser would not ask for them again.
+fn is_file_during_restart(state: &AppState, request: &HttpRequest) -> bool {
+    let audience = || state.security.visitors()?.routes.audience(request);
+    (state.core.is_stopping() || !state.ready.load(Ordering::Relaxed))
+        && !request.headers().contains_key(UPGRADE)
+        && audience() == Some(Audience::Unchecked)
+}
+
 /// Routes that accept HTTP/2. They must not have streams that last, because only connections bound their number.
 pub struct Http2Routes(&'static str);
 
@@ -147,6 +157,7 @@ pub async fn admit(
     let refusal = unreadable.or_else(|| match () {
         () if login.is_err() => login.as_ref().err().cloned(),
         () if open => None,
+        () if permit.is_some() && is_file_during_restart(&state, request.request()) => None,
         () if state.core.is_stopping() => Some(Problem::refused(&Refusal::Stopping)),
         // Until it has heard from the other members, the node would consider them down and act as fallback for all.
         () if !state.ready.load(Ordering::Relaxed) => Some(Problem::starting()),
@@ -164,6 +175,7 @@ pub async fn admit(
         request.head_mut().method = Method::GET;
     }
     let unread = Unread::hold(&mut request);
+    let body_limits = BodyLimits::apply(&state, &mut request);
     if request.headers().contains_key(UPGRADE) {
         // The answer of a WebSocket is cut off below, but a client that does not read it could go on sending.
         let denied = access::until_denied(&state, request.request(), exchange.as_deref());
@@ -189,6 +201,12 @@ pub async fn admit(
         None => next.call(request).await?.map_into_boxed_body(),
     };
 
+    if !response.status().is_success()
+        && let Some(problem) = body_limits.and_then(|limits| limits.exceeded(&state))
+    {
+        *response.response_mut() = problem.response();
+        response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
+    }
     if response.status().is_server_error() {
         mask_for_guest(&mut response);
     }

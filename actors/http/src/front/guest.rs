@@ -5,7 +5,7 @@ use super::connection::Exchange;
 use super::traffic::outcome_with;
 use super::{AppState, Problem, access, event_stream};
 use crate::security::attempts::network;
-use crate::security::{Denied, Login, Security};
+use crate::security::{Denied, Login, Recognized, Security};
 use crate::visitors::quota::{Place, Quota};
 use crate::visitors::routes::Audience;
 use crate::visitors::{LoginError, Verified, Visitor, Visitors};
@@ -164,8 +164,19 @@ pub(super) async fn admit(
 ) -> Result<bool, Problem> {
     let (audience, peer) = (visitors.routes.audience(request), Peer::of(state, request));
     let header = request.headers().get(AUTHORIZATION);
-    let token = header.and_then(|header| visitors.token_in(header.as_bytes()));
-    let is_user = header.is_some() || access::certificate(request, exchange).is_some();
+    let mut token = header.and_then(|header| visitors.token_in(header.as_bytes()));
+    let mut is_user = header.is_some() || access::certificate(request, exchange).is_some();
+
+    // At an author's route the header may be the application's own, as that of a webhook. It is no failed login.
+    if header.is_some() && visitors.routes.is_of_author(request) {
+        let is_public = audience == Some(Audience::Anybody);
+        token = token.filter(|token| !is_public || visitors.is_meant_for_us(token));
+        if token.is_none() {
+            state.security.follow(&state.core.metadata);
+            let found = state.security.recognize(&access::access_request(state, request, exchange));
+            is_user = found == Recognized::User || found == Recognized::Password && !is_public;
+        }
+    }
 
     match audience {
         Some(Audience::Unchecked) => return peer.check(&state.security).map(|()| true),

@@ -213,6 +213,7 @@ pub async fn body_with_room(
     timeout: Duration,
     mut room: impl FnMut(usize) -> bool,
 ) -> Result<Bytes, Problem> {
+    super::body_limits::BodyLimits::lift(request);
     let too_large = || Problem::too_large(format!("the body is longer than {bytes_max} bytes"));
     let announced = request.headers().get(actix_web::http::header::CONTENT_LENGTH);
     if announced.and_then(|length| length.to_str().ok()?.trim().parse().ok()) > Some(bytes_max as u64) {

@@ -193,7 +193,7 @@ pub fn serve(
         let of_worker = move || {
             let application = App::new()
                 .app_data(state.clone())
-                .configure(problem::of_extractors)
+                .configure(|app| problem::of_extractors(app, state.body_bytes_max))
                 .wrap(from_fn(admit))
                 .configure(&*configure)
                 .default_service(web::to(not_found));

@@ -476,8 +476,12 @@ impl ResponseError for Problem {
     }
 }
 
-/// Makes the actix-web extractors in module handlers report their errors as problems.
-pub fn of_extractors(app: &mut web::ServiceConfig) {
+/// Makes the actix-web extractors in module handlers obey the limit of bodies, and report their errors as problems.
+pub fn of_extractors(app: &mut web::ServiceConfig, body_bytes_max: usize) {
+    // Closed routes of released programs rely on actix-web's own limits, so the setting only raises those.
+    let at_least_kib = |kib: usize| body_bytes_max.max(kib * 1024);
+    app.app_data(web::PayloadConfig::new(at_least_kib(256)));
+
     let refuse =
         |what: &str, error: String| Problem::bad_request("bad-request", format!("{what}: {error}")).into();
     app.app_data(
@@ -486,14 +490,21 @@ pub fn of_extractors(app: &mut web::ServiceConfig) {
     app.app_data(
         web::QueryConfig::default().error_handler(move |error, _| refuse("the query", error.to_string())),
     );
-    app.app_data(
-        web::FormConfig::default().error_handler(move |error, _| refuse("the form", error.to_string())),
-    );
-    app.app_data(web::JsonConfig::default().error_handler(move |error, _| match error {
-        JsonPayloadError::ContentType => Problem::media_type().into(),
-        JsonPayloadError::Overflow { .. } | JsonPayloadError::OverflowKnownLength { .. } => {
-            Problem::too_large(error.to_string()).into()
+    app.app_data(web::FormConfig::default().limit(at_least_kib(16)).error_handler(
+        move |error, _| match error {
+            actix_web::error::UrlencodedError::Overflow { .. } => {
+                Problem::too_large(error.to_string()).into()
+            }
+            error => refuse("the form", error.to_string()),
+        },
+    ));
+    app.app_data(web::JsonConfig::default().limit(at_least_kib(2048)).error_handler(move |error, _| {
+        match error {
+            JsonPayloadError::ContentType => Problem::media_type().into(),
+            JsonPayloadError::Overflow { .. } | JsonPayloadError::OverflowKnownLength { .. } => {
+                Problem::too_large(error.to_string()).into()
+            }
+            error => refuse("the body", error.to_string()),
         }
-        error => refuse("the body", error.to_string()),
     }));
 }

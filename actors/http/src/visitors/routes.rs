@@ -55,6 +55,19 @@ impl OpenRoutes {
         self.by_pattern.values().flatten().any(|(_, audience)| *audience == Audience::Visitors)
     }
 
+    /// Whether the request goes to a `public_route` or a `visitor_route`.
+    pub(crate) fn is_of_author(&self, request: &HttpRequest) -> bool {
+        let path = request.match_info().as_str();
+        let is_routed_to_author = || {
+            let pattern = request.resource_map().match_pattern(path);
+            self.of_author.iter().any(|(_, route, _)| route.pattern() == pattern.as_deref())
+        };
+        // The first test only saves most requests the search for their route.
+        self.of_author.iter().any(|(_, route, _)| route.is_match(path))
+            && is_routed_to_author()
+            && self.audience(request).is_some()
+    }
+
     /// The router names the pattern, so an open one cannot open another route that matches the same path.
     pub(crate) fn audience(&self, request: &HttpRequest) -> Option<Audience> {
         let path = request.match_info().as_str();

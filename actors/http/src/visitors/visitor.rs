@@ -25,7 +25,8 @@ impl Visitor {
         Self(Arc::new(Claims { id: id.to_owned(), json: claims.to_string() }))
     }
 
-    /// The claim `sub` of the token, or that which `visitors.id_claim` names.
+    /// The claim `sub` of the token, or that which `visitors.id_claim` names. For one of `visitors.other_providers`
+    /// it begins with the provider's name and a colon.
     pub fn id(&self) -> &str {
         &self.0.id
     }

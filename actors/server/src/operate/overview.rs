@@ -161,10 +161,7 @@ fn report(state: &AppState) -> Report {
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
         entities: core.entity_hooks().map(|hooks| hooks.health.findings()),
-        visitor_tokens: state.security.visitors().and_then(|visitors| {
-            let provider = visitors.options.provider.as_ref()?;
-            Some([&provider.issuer, &provider.audience, &provider.id_claim].map(String::clone))
-        }),
+        visitor_tokens: state.security.visitors().and_then(|visitors| visitors.accepted_tokens()),
         visitors: state.security.visitors().map(|visitors| visitors.findings(state.security.is_required())),
         backlogs: core.backlogs(),
         modules: state.modules.traffic.by_module(),

@@ -2,7 +2,7 @@
 
 use crate::command::outgoing::install_crypto_provider;
 use crate::command::source;
-use crate::settings::visitors::{VisitorSettings, check_url};
+use crate::settings::visitors::{ProviderSettings, VisitorSettings, check_url};
 use crate::settings::{Engine, Settings};
 use actix_web::web;
 use encoding_rs_io::DecodeReaderBytes;
@@ -11,7 +11,7 @@ use ringwork_http::front::input::without_bom;
 use ringwork_http::visitors::keys::KeySet;
 use ringwork_http::visitors::quota::Limits;
 use ringwork_http::visitors::routes::OpenRoutes;
-use ringwork_http::visitors::{Options, Provider, Visitors};
+use ringwork_http::visitors::{Issuer, Options, Provider, Visitors};
 use ringwork_net::certificates;
 use ringwork_platform::time::Clock;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// In the data directory. With it, a node can start while the provider is down.
-const COPY_FILE: &str = "visitor-keys.json";
+const COPY_FILE_STEM: &str = "visitor-keys";
 const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 const FETCH_WITHIN: Duration = Duration::from_secs(10);
 /// Tokens with made-up keys cause no more requests to the provider than this allows.
@@ -37,33 +37,32 @@ pub(super) fn of(
     connections_max: usize,
 ) -> Result<Option<Visitors>, String> {
     let own: VisitorSettings = settings.section();
-    if routes.is_empty() && own.issuer.is_empty() {
+    let providers = own.providers()?;
+    if routes.is_empty() && providers.is_empty() {
         return Ok(None);
     }
-    if own.has_key_file() {
-        read_file(&own.keys).map_err(|why| format!("visitors.keys: {why}"))?;
+    for provider in providers.iter().filter(|provider| provider.has_key_file()) {
+        read_file(&provider.keys).map_err(|why| format!("{}.keys: {why}", provider.table()))?;
     }
 
-    let VisitorSettings {
-        issuer,
-        audience,
-        id_claim,
-        urls,
-        requests_per_second,
-        new_keys_per_hour,
-        sockets_max,
-        ..
-    } = own;
-    let provider = Provider { issuer, audience, id_claim, clock_tolerance: own.clock_tolerance.duration() };
+    let providers = providers.into_iter().map(|provider| Provider {
+        id_prefix: if provider.name.is_empty() { String::new() } else { format!("{}:", provider.name) },
+        issuer: provider.issuer,
+        audiences: [vec![provider.audience], provider.other_audiences].concat(),
+        audience_claim: provider.audience_claim,
+        id_claim: provider.id_claim,
+        clock_tolerance: own.clock_tolerance.duration(),
+    });
+    let VisitorSettings { urls, requests_per_second, new_keys_per_hour, sockets_max, .. } = own;
+
     // The other connections are for requests and operators.
     let all_sockets_max = connections_max * 3 / 4;
     let options = Options {
-        provider: Some(provider).filter(|provider| !provider.issuer.is_empty()),
         has_development_login: own.development_login,
         urls,
         limits: Limits { requests_per_second, new_keys_per_hour, sockets_max, all_sockets_max },
     };
-    Ok(Some(Visitors::new(options, routes, Clock::system())))
+    Ok(Some(Visitors::new(options, providers.collect(), routes, Clock::system())))
 }
 
 fn read_text(file: &Path) -> Result<String, String> {
@@ -77,7 +76,8 @@ fn read_file(file: &str) -> Result<KeySet, String> {
 }
 
 struct Source {
-    settings: VisitorSettings,
+    settings: ProviderSettings,
+    interval: Duration,
     client: Option<awc::Client>,
     /// `None` on a node without a disk.
     copy: Option<PathBuf>,
@@ -152,8 +152,9 @@ impl Source {
         let found = self.get(&url).await?;
         if found["issuer"] != self.settings.issuer {
             return Err(format!(
-                "{url} names the issuer {:.200}, unlike visitors.issuer",
-                found["issuer"].to_string()
+                "{url} names the issuer {:.200}, unlike {}.issuer",
+                found["issuer"].to_string(),
+                self.settings.table()
             ));
         }
         found["jwks_uri"].as_str().map(str::to_owned).ok_or_else(|| format!("{url} has no jwks_uri"))
@@ -172,47 +173,58 @@ impl Source {
         Ok(keys)
     }
 
-    async fn keep_current(mut self, state: &AppState, visitors: &Visitors) {
+    async fn keep_current(mut self, state: &AppState, issuer: &Issuer) {
         if let Some(keys) = self.read_copy() {
-            visitors.renew_keys(async { Ok(keys) }).await;
+            issuer.renew_keys(async { Ok(keys) }).await;
         }
 
         loop {
-            let (_, failure_before) = visitors.key_status();
+            let (_, failure_before) = issuer.key_status();
             let late = |_| Err(format!("no answer within {FETCH_WITHIN:?}"));
-            if visitors
+            if issuer
                 .renew_keys(async { timeout(FETCH_WITHIN, self.fetch()).await.unwrap_or_else(late) })
                 .await
             {
                 state.security.recheck();
             }
 
-            let (known, failure) = visitors.key_status();
+            let (known, failure) = issuer.key_status();
             if let Some(why) = failure.as_ref().filter(|_| failure != failure_before) {
                 tracing::warn!(why, known, "cannot renew the visitors' keys; the known ones still count");
             }
 
-            let interval =
-                self.settings.keys_interval.duration().min(failure.map_or(Duration::MAX, |_| RETRY_AFTER));
+            let interval = self.interval.min(failure.map_or(Duration::MAX, |_| RETRY_AFTER));
             sleep(PAUSE_MIN).await;
-            let _ = timeout(interval.saturating_sub(PAUSE_MIN), visitors.keys_wanted.notified()).await;
+            let _ = timeout(interval.saturating_sub(PAUSE_MIN), issuer.keys_wanted.notified()).await;
         }
     }
 }
 
 /// Renews the keys until the node stops.
 pub(super) fn follow_keys(settings: &Settings, state: web::Data<AppState>) {
-    let Some(visitors) = state.security.visitors().filter(|it| it.options.provider.is_some()).cloned() else {
-        return;
-    };
-    let copy = (settings.store.engine == Engine::Disk).then(|| settings.node.data_dir.join(COPY_FILE));
-    let source = Source { settings: settings.section(), client: None, copy, copied: Value::Null };
+    let Some(visitors) = state.security.visitors() else { return };
+    let own: VisitorSettings = settings.section();
 
-    actix_rt::spawn(async move {
-        let mut closing = state.closing.clone();
-        tokio::select! {
-            () = source.keep_current(&state, &visitors) => {}
-            _ = closing.wait_for(|is_closing| *is_closing) => {}
-        }
-    });
+    // The start has checked the settings.
+    for (provider, issuer) in own.providers().unwrap_or_default().into_iter().zip(visitors.issuers.clone()) {
+        let separator = if provider.name.is_empty() { "" } else { "-" };
+        let file = format!("{COPY_FILE_STEM}{separator}{}.json", provider.name);
+        let copy = (settings.store.engine == Engine::Disk).then(|| settings.node.data_dir.join(file));
+        let source = Source {
+            settings: provider,
+            interval: own.keys_interval.duration(),
+            client: None,
+            copy,
+            copied: Value::Null,
+        };
+
+        let state = state.clone();
+        actix_rt::spawn(async move {
+            let mut closing = state.closing.clone();
+            tokio::select! {
+                () = source.keep_current(&state, &issuer) => {}
+                _ = closing.wait_for(|is_closing| *is_closing) => {}
+            }
+        });
+    }
 }

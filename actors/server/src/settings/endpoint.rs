@@ -13,11 +13,15 @@ pub(super) fn is_endpoint(text: &str) -> bool {
     digits && port.parse::<u16>().is_ok_and(|port| port > 0) && is_host(host)
 }
 
-/// Whether the text is a web origin: scheme, host and optional port.
+/// Whether the text is a web origin: scheme, host and optional port. Apps and browser extensions have their own schemes.
 pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, authority)) = text.split_once("://") else { return false };
     let has_port = !authority.ends_with(']') && authority.contains(':');
-    matches!(scheme, "http" | "https") && if has_port { is_endpoint(authority) } else { is_host(authority) }
+    let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+        && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    // No browser sends an origin with one of these.
+    let has_pages = !["file", "ftp", "ws", "wss"].contains(&scheme);
+    is_scheme && has_pages && if has_port { is_endpoint(authority) } else { is_host(authority) }
 }
 
 fn is_host(host: &str) -> bool {
@@ -86,7 +90,14 @@ mod tests {
 
     #[test]
     fn web_sites_have_a_scheme_and_no_path() {
-        for right in ["https://shop.example", "http://localhost:3000", "https://[::1]", "http://10.0.0.1:1"] {
+        for right in [
+            "https://shop.example",
+            "http://localhost:3000",
+            "https://[::1]",
+            "http://10.0.0.1:1",
+            "capacitor://localhost",
+            "chrome-extension://abcdefgh",
+        ] {
             assert!(is_origin(right), "{right}");
         }
         for wrong in

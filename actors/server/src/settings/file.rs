@@ -156,6 +156,15 @@ fn plain(value: &DeValue<'_>) -> Option<ValueKind> {
     })
 }
 
+fn table_as_json(table: &DeValue<'_>) -> Option<String> {
+    let mut fields = serde_json::Map::new();
+    for (name, value) in table.as_table()? {
+        let value = Value::new(None, plain(value.get_ref())?);
+        fields.insert(name.get_ref().to_string(), value.try_deserialize().ok()?);
+    }
+    serde_json::to_string(&fields).ok()
+}
+
 fn given(value: &DeValue<'_>) -> Given {
     match value {
         DeValue::String(text) => Given::Text(text.clone().into_owned()),
@@ -165,6 +174,12 @@ fn given(value: &DeValue<'_>) -> Given {
         DeValue::Boolean(true) => Given::Other("true"),
         DeValue::Boolean(false) => Given::Other("false"),
         DeValue::Datetime(_) => Given::Other("a date or time"),
+        DeValue::Array(items) if items.first().is_some_and(|first| first.get_ref().is_table()) => {
+            let tables = items.iter().map(|item| table_as_json(item.get_ref()));
+            tables
+                .collect::<Option<_>>()
+                .map_or(Given::Other("a list of other things than flat tables"), Given::Tables)
+        }
         DeValue::Array(items) => {
             let texts = items.iter().map(|item| match item.get_ref() {
                 DeValue::String(text) => Some(text.clone().into_owned()),

@@ -21,6 +21,9 @@ pub const LOG_FILTER_BYTES_MAX: usize = 1024;
 /// Maximum number of items of an invalid list quoted in an error. A few suffice to identify the list.
 const LIST_ITEMS_SHOWN_MAX: usize = 3;
 
+/// Maximum number of items in a list of texts or tables.
+const SHORT_LIST_MAX: usize = 16;
+
 /// The type and range of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -120,6 +123,8 @@ pub(super) enum Given {
     Untyped(String),
     /// A list of strings in a file.
     List(Vec<String>),
+    /// A list of tables in a file, each as JSON.
+    Tables(Vec<String>),
     /// Any other value, with a description for errors. Booleans are `true` and `false`.
     Other(&'static str),
 }
@@ -129,14 +134,14 @@ impl Given {
         match self {
             Self::Integer(number) => u64::try_from(*number).ok(),
             Self::Untyped(text) => text.parse().ok(),
-            Self::Text(_) | Self::List(_) | Self::Other(_) => None,
+            Self::Text(_) | Self::List(_) | Self::Tables(_) | Self::Other(_) => None,
         }
     }
 
     fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Untyped(text) => Some(text),
-            Self::Integer(_) | Self::List(_) | Self::Other(_) => None,
+            Self::Integer(_) | Self::List(_) | Self::Tables(_) | Self::Other(_) => None,
         }
     }
 
@@ -145,7 +150,20 @@ impl Given {
             Self::Other("true") => Some(true),
             Self::Other("false") => Some(false),
             Self::Text(text) | Self::Untyped(text) => text.parse().ok(),
-            Self::Integer(_) | Self::List(_) | Self::Other(_) => None,
+            Self::Integer(_) | Self::List(_) | Self::Tables(_) | Self::Other(_) => None,
+        }
+    }
+
+    /// The tables of a list, each as JSON. In the environment and in flags the list is JSON.
+    fn tables(&self) -> Option<Vec<String>> {
+        match self {
+            Self::Tables(tables) | Self::List(tables) => Some(tables.clone()),
+            Self::Untyped(text) if text.trim().is_empty() => Some(Vec::new()),
+            Self::Untyped(text) => {
+                let tables: Vec<serde_json::Value> = serde_json::from_str(text).ok()?;
+                Some(tables.iter().map(ToString::to_string).collect())
+            }
+            Self::Text(_) | Self::Integer(_) | Self::Other(_) => None,
         }
     }
 
@@ -158,7 +176,7 @@ impl Given {
                 let between = |letter: char| letter == ',' || letter.is_whitespace();
                 Some(text.split(between).filter(|item| !item.is_empty()).collect())
             }
-            Self::Text(_) | Self::Integer(_) | Self::Other(_) => None,
+            Self::Text(_) | Self::Integer(_) | Self::Tables(_) | Self::Other(_) => None,
         }
     }
 }
@@ -175,6 +193,7 @@ impl fmt::Display for Given {
                 let rest = if items.len() > LIST_ITEMS_SHOWN_MAX { ", …" } else { "" };
                 write!(f, "[{}{rest}]", shown.join(", "))
             }
+            Self::Tables(_) => f.write_str("a list of tables"),
             Self::Other(what) => f.write_str(what),
         }
     }
@@ -183,6 +202,9 @@ impl fmt::Display for Given {
 impl Kind {
     /// Any text, or empty. Released programs match all variants, so it is a choice without words.
     pub(crate) const TEXT: Self = Self::Choice(&[]);
+    /// A list of texts, and one of tables. For the same reason they are lists that could have no item.
+    pub(crate) const TEXTS: Self = Self::Origins { max: 0 };
+    pub(crate) const TABLES: Self = Self::Endpoints { max: 0 };
 
     /// Returns the value in the canonical form that the settings' types deserialize, or `None` if it is invalid. This
     /// is stricter than the `config` crate, which would round fractions and read `yes` as 1.
@@ -202,6 +224,8 @@ impl Kind {
             Self::Endpoint => {
                 given.text().filter(|text| text.is_empty() || is_endpoint(text)).map(ValueKind::from)
             }
+            &Self::TEXTS => short_list(given.list()?.into_iter().map(str::to_owned).collect()),
+            &Self::TABLES => short_list(given.tables()?),
             Self::Endpoints { max } => {
                 let items = given.list()?;
                 let distinct: BTreeSet<_> = items.iter().collect();
@@ -274,6 +298,13 @@ impl fmt::Display for Kind {
             Self::Endpoint => f.write_str(
                 "a host that others can reach and a port, such as 10.0.0.1:8099 or n1.example:8099; or nothing",
             ),
+            &Self::TEXTS => write!(
+                f,
+                "up to {SHORT_LIST_MAX} texts: a list of strings in a file, with commas or blanks between elsewhere"
+            ),
+            &Self::TABLES => {
+                write!(f, "up to {SHORT_LIST_MAX} tables: an array of tables in a file, and JSON elsewhere")
+            }
             Self::Endpoints { max } => write!(
                 f,
                 "up to {max} different hosts with ports, such as 10.0.0.1:8099: a list of strings in a file, \
@@ -310,6 +341,11 @@ Self::PowerOfTwo { min, max } => write!(f, "a power of two from {min} to {max}")
 
 fn parsed<T: std::str::FromStr>(given: &Given) -> Option<T> {
     given.text()?.parse().ok()
+}
+
+fn short_list(items: Vec<String>) -> Option<ValueKind> {
+    let fits = |item: &String| (1..=PATH_BYTES_MAX).contains(&item.len());
+    (items.len() <= SHORT_LIST_MAX && items.iter().all(fits)).then(|| items.into())
 }
 
 fn in_range(given: &Given, min: u64, max: u64) -> Option<ValueKind> {

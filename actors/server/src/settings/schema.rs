@@ -94,7 +94,7 @@ section! {
         /// of at `http.address`. Empty to use one address.
         operators_address: String = String::new(), Kind::OptionalAddress;
         /// The CORS allowlist: origins whose pages may send requests from browsers, such as
-        /// `https://shop.example`. Browsers block all others.
+        /// `https://shop.example` or `capacitor://localhost`. Browsers block all others.
         allowed_origins: Vec<String> = Vec::new(), Kind::Origins { max: ORIGINS_MAX };
     }
 }

@@ -17,6 +17,11 @@ section! {
         issuer: String = String::new(), Kind::TEXT;
         /// The audience that the claim `aud` must contain. For ID tokens, that is the client id of the application.
         audience: String = String::new(), Kind::TEXT;
+        /// Further audiences that are accepted, such as the client id of a mobile app.
+        other_audiences: Vec<String> = Vec::new(), Kind::TEXTS;
+        /// The claim that is compared with the audiences. Some providers name the application in `azp` or
+        /// `client_id` instead.
+        audience_claim: String = "aud".to_owned(), Kind::TEXT;
         /// A file or an HTTPS URL with the provider's keys, as a JSON Web Key Set (JWKS). By default it is
         /// found by OpenID Connect (OIDC) discovery at the issuer.
         keys: String = String::new(), Kind::TEXT;
@@ -26,6 +31,10 @@ section! {
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
         /// The claim that names a visitor. Choose one that is unique, and that visitors cannot change.
         id_claim: String = "sub".to_owned(), Kind::TEXT;
+        /// Further identity providers, each in a table `[[visitors.other_providers]]` with a `name`, an `issuer` and
+        /// an `audience`. It may also have `other_audiences`, `audience_claim`, `keys` and `id_claim`. The ids of
+        /// its visitors begin with its name and a colon, so never change that name.
+        other_providers: Vec<String> = Vec::new(), Kind::TABLES;
         /// The clock skew that is allowed between the identity provider and the node.
         clock_tolerance: Span = Span::from_secs(10),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(300) };
@@ -58,9 +67,98 @@ pub(crate) fn check_url(url: &str) -> Result<(), String> {
     }
 }
 
-impl VisitorSettings {
+/// The settings of one identity provider.
+#[derive(Clone, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ProviderSettings {
+    /// Empty for that of `visitors.issuer`.
+    pub(crate) name: String,
+    pub(crate) issuer: String,
+    pub(crate) audience: String,
+    pub(crate) other_audiences: Vec<String>,
+    pub(crate) audience_claim: String,
+    pub(crate) keys: String,
+    pub(crate) id_claim: String,
+}
+
+impl Default for ProviderSettings {
+    fn default() -> Self {
+        VisitorSettings::default().first_provider()
+    }
+}
+
+impl ProviderSettings {
     pub(crate) fn has_key_file(&self) -> bool {
         !self.keys.is_empty() && !self.keys.contains("://")
+    }
+
+    /// How errors name its table.
+    pub(crate) fn table(&self) -> String {
+        if self.name.is_empty() {
+            "visitors".to_owned()
+        } else {
+            format!("visitors.other_providers[{}]", self.name)
+        }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let table = self.table();
+        if [&self.issuer, &self.audience, &self.id_claim].iter().any(|text| text.is_empty()) {
+            return Err(format!("tokens need all of {table}.issuer, {table}.audience and {table}.id_claim"));
+        }
+        if self.audience_claim.is_empty() || self.other_audiences.iter().any(String::is_empty) {
+            return Err(format!("{table}.audience_claim and other_audiences cannot have an empty text"));
+        }
+        if self.has_key_file() {
+            return Ok(());
+        }
+
+        let url = if self.keys.is_empty() { &self.issuer } else { &self.keys };
+        check_url(url).map_err(|why| format!("{table}.keys: {why}"))
+    }
+}
+
+impl VisitorSettings {
+    fn first_provider(&self) -> ProviderSettings {
+        let Self { issuer, audience, other_audiences, audience_claim, keys, id_claim, .. } = self.clone();
+        ProviderSettings {
+            name: String::new(),
+            issuer,
+            audience,
+            other_audiences,
+            audience_claim,
+            keys,
+            id_claim,
+        }
+    }
+
+    /// All identity providers, beginning with that of `visitors.issuer`.
+    pub(crate) fn providers(&self) -> Result<Vec<ProviderSettings>, String> {
+        let has_texts = [&self.issuer, &self.audience, &self.keys].iter().any(|text| !text.is_empty());
+        let mut providers = Vec::new();
+        if has_texts || !self.other_audiences.is_empty() {
+            providers.push(self.first_provider());
+        }
+
+        for table in &self.other_providers {
+            let wrong = |why: &dyn std::fmt::Display| format!("visitors.other_providers: {why}");
+            let other: ProviderSettings = serde_json::from_str(table).map_err(|error| wrong(&error))?;
+
+            let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+            if !(1..=32).contains(&other.name.len()) || !other.name.bytes().all(is_plain) {
+                return Err(wrong(&"each needs a name of up to 32 small letters, digits and hyphens"));
+            }
+            if providers.iter().any(|earlier| earlier.name == other.name || earlier.issuer == other.issuer) {
+                return Err(wrong(&format!(
+                    "{} repeats a name or an issuer; see other_audiences",
+                    other.name
+                )));
+            }
+            providers.push(other);
+        }
+
+        providers.iter().try_for_each(ProviderSettings::check)?;
+        Ok(providers)
     }
 
     /// The error says which settings do not fit together.
@@ -69,20 +167,6 @@ impl VisitorSettings {
         if own.development_login && settings.security.required {
             return Err("visitors.development_login cannot be on with security.required".to_owned());
         }
-        if [&own.issuer, &own.audience, &own.keys].iter().all(|text| text.is_empty()) {
-            return Ok(());
-        }
-        if [&own.issuer, &own.audience, &own.id_claim].iter().any(|text| text.is_empty()) {
-            return Err(
-                "tokens need all of visitors.issuer, visitors.audience and visitors.id_claim".to_owned()
-            );
-        }
-
-        let url = if own.keys.is_empty() { &own.issuer } else { &own.keys };
-        if own.has_key_file() {
-            Ok(())
-        } else {
-            check_url(url).map_err(|why| format!("visitors.keys: {why}"))
-        }
+        own.providers().map(drop)
     }
 }

@@ -229,6 +229,9 @@ impl Leader {
     ) -> Result<impl Future<Output = Result<Outcome, EntityError>> + use<>, Fault> {
         self.local.counters.calls.fetch_add(1, Relaxed);
         let mut input = self.input(call, origin)?;
+        if method.takes_context {
+            input.context.last_event_id = self.newest_event(&call.address)?;
+        }
 
         let mut next_beat = None;
         if let Identity::Timer(job) = &call.identity

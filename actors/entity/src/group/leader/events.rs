@@ -3,6 +3,7 @@
 
 use super::Leader;
 use crate::call::context::Effects;
+use crate::call::method::Allow;
 use crate::call::protocol::{EVENTS_WAIT, Events, Fault, ReplyTo, encoded};
 use crate::error::EntityError;
 use crate::store::disk::parse;
@@ -33,33 +34,42 @@ type GetRow<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Bytes>, StoreError>;
 
 /// The events after an id, and the id of the newest one.
 ///
-/// The guards of a deleted key have lost the state by which they decided. So its events go only to those who were
-/// following it, and to nobody once the key is used again.
+/// The events of a deleted key go to nobody once the key is used again. They also do not go to those whom a guard has
+/// admitted by the present state: see [`Leader::deleted_events`].
 pub(super) fn page(
     get: GetRow<'_>,
     address: &Address,
     after: Option<u64>,
-    may_be_new_guest: bool,
+    is_guarded: bool,
 ) -> Result<(Events, u64), EntityError> {
     let newest = get(&address.newest_event())?.as_deref().map_or(Ok(0), parse)?;
-    let (mut page, mut bytes) = (Events { after: after.unwrap_or(newest), events: Vec::new() }, 0);
-
-    if page.after < newest
+    let after = after.unwrap_or(newest);
+    if after < newest
         && let Some(deleted_through) =
             get(&address.event(DELETED_THROUGH))?.as_deref().map(parse::<u64>).transpose()?
-        && page.after < deleted_through
-        && (may_be_new_guest || newest > deleted_through || get(&address.state())?.is_some())
+        && after < deleted_through
+        && (is_guarded || newest > deleted_through || get(&address.state())?.is_some())
     {
         return Err(EntityError::Behind { newest });
     }
+    Ok((page_through(get, address, after, newest)?, newest))
+}
 
+pub(super) fn page_through(
+    get: GetRow<'_>,
+    address: &Address,
+    after: u64,
+    newest: u64,
+) -> Result<Events, EntityError> {
+    let mut page = Events { after, events: Vec::new() };
+    let mut bytes = 0;
     while page.last_id() != newest && bytes <= PAGE_BYTES {
         let row = address.event(page.last_id().saturating_add(1));
         let json = get(&row)?.ok_or(EntityError::Behind { newest })?;
         bytes += row.len() + json.len();
         page.events.push(Blob(json));
     }
-    Ok((page, newest))
+    Ok(page)
 }
 
 struct Waiting {
@@ -114,6 +124,9 @@ impl Leader {
             // The events of an earlier life of the key must not pass for those of this one.
             let mark = address.event(DELETED_THROUGH);
             let earlier = self.pending.read::<u64>(&mark)?.unwrap_or(0);
+            if earlier == newest {
+                return Ok(());
+            }
             changes.extend(kept(earlier).map(|id| (address.event(id), None)));
             changes.insert(mark, Some(stored(&newest)?.into()));
         }
@@ -126,6 +139,37 @@ impl Leader {
             for row in expiry.into_iter().chain([row]) {
                 changes.insert(row, Some(stored(&newest)?.into()));
             }
+        }
+        Ok(())
+    }
+
+    pub(super) fn newest_event(&self, address: &Address) -> Result<u64, StoreError> {
+        Ok(self.pending.read(&address.newest_event())?.unwrap_or(0))
+    }
+
+    /// `changes` delete a key. Its state and collections stay for as long as its events, if those have a guard.
+    pub(super) fn keep_state_for_guard(
+        &self,
+        address: &Address,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let kind = self.local.entities.get(address.entity());
+        let is_guarded = kind.is_some_and(|kind| matches!(kind.events.allow, Allow::Guard(..)));
+        if !is_guarded || !changes.contains_key(&address.event(DELETED_THROUGH)) {
+            return Ok(());
+        }
+
+        let expiry = |row: &[u8], after_ms| rows::at_time(rows::EXPIRY, self.now_ms() + after_ms, row);
+        let row =
+            address.deleted_state(self.pending.read_after(changes, &address.newest_event())?.unwrap_or(0));
+        changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS), Some(Bytes::new()));
+        changes.insert(row, self.pending.get(&address.state())?);
+
+        // The elements go after the state, so that a guard never sees a part of them.
+        let garbage = Vec::from_iter(changes.keys().filter(|row| row[0] == rows::GARBAGE).cloned());
+        for row in garbage {
+            changes.remove(&row);
+            changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS + 1), Some(Bytes::new()));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use crate::call::following::unwatchable;
 use crate::call::method::{Allow, Guarding, Method};
 use crate::call::protocol::{Call, Content, EVENTS, Fault, Guest, Observed, Purpose, Visit, encoded};
 use crate::error::{EntityError, panic_text};
+use bytes::Bytes;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
 use ringwork_http::front::problem::quoted;
@@ -13,6 +14,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// It is sent whole after each change, and a socket can have many.
 const WATCHED_BYTES_MAX: usize = 256 * 1024;
+
+/// The position of a subscriber to events, if the call names one.
+fn events_after(call: &Call) -> Result<Option<u64>, Fault> {
+    let has_position = call.method == EVENTS && !call.arguments.is_empty();
+    Ok(has_position.then(|| codec::decode(&call.arguments)).transpose()?)
+}
 
 impl Leader {
     /// Returns the answer, unless this is a call that may run now.
@@ -23,7 +30,11 @@ impl Leader {
         permit: Permit,
     ) -> Result<Option<Blob>, Fault> {
         let Some(Visit { guests, purpose }) = call.visit.as_deref() else { return Ok(None) };
-        let allowed = self.guard(call, method, guests)?;
+        if let Some(content) = self.deleted_events(call, method, guests)? {
+            return self.observed(vec![false], content, false);
+        }
+
+        let allowed = self.guard(call, method, guests, None)?;
         if call.guest().is_some() && allowed != [true] {
             return Err(EntityError::Denied.into());
         }
@@ -46,8 +57,38 @@ impl Leader {
         };
 
         let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
+        self.observed(allowed, content, has_presence)
+    }
+
+    fn observed(
+        &mut self,
+        allowed: Vec<bool>,
+        content: Content,
+        has_presence: bool,
+    ) -> Result<Option<Blob>, Fault> {
         self.observations += 1;
         encoded(&Observed { at: (self.term, self.observations), allowed, content, has_presence }).map(Some)
+    }
+
+    /// The events that a guest lacks up to a deletion, if the guard would have admitted them just before it.
+    pub(super) fn deleted_events(
+        &self,
+        call: &Call,
+        method: Method,
+        guests: &[Guest],
+    ) -> Result<Option<Content>, Fault> {
+        let address = &call.address;
+        if call.guest().is_some()
+            && let Some(after) = events_after(call)?
+            && let Some(newest) = self.pending.read::<u64>(&address.event(events::DELETED_THROUGH))?
+            && after < newest
+            && let Some(state) = self.pending.get(&address.deleted_state(newest))?
+            && self.guard(call, method, guests, Some(state))? == [true]
+        {
+            let page = events::page_through(&|row| self.pending.get(row), address, after, newest)?;
+            return Ok(Some(Content::Events { page, newest }));
+        }
+        Ok(None)
     }
 
     fn content(
@@ -58,13 +99,10 @@ impl Leader {
         is_own_read: bool,
     ) -> Result<Content, Fault> {
         if method.name == EVENTS {
-            let after = (!call.arguments.is_empty()).then(|| codec::decode(&call.arguments)).transpose()?;
-            let (page, newest) = events::page(
-                &|row| self.pending.get(row),
-                &call.address,
-                after,
-                is_own_read && call.guest().is_some(),
-            )?;
+            let is_guarded =
+                matches!(method.allow, Allow::Guard(..)) && (!is_own_read || call.guest().is_some());
+            let (page, newest) =
+                events::page(&|row| self.pending.get(row), &call.address, events_after(call)?, is_guarded)?;
             return Ok(Content::Events { page, newest });
         }
         if method.is_async || method.writes {
@@ -76,8 +114,14 @@ impl Leader {
         Ok(Content::Reply(reply))
     }
 
-    /// Whether each guest is let in.
-    fn guard(&self, call: &Call, method: Method, guests: &[Guest]) -> Result<Vec<bool>, Fault> {
+    /// Whether each guest is let in, by the present state or by a `deleted` one.
+    fn guard(
+        &self,
+        call: &Call,
+        method: Method,
+        guests: &[Guest],
+        deleted: Option<Bytes>,
+    ) -> Result<Vec<bool>, Fault> {
         let entity = call.address.entity();
         let (name, guard) = match *method.allow {
             _ if guests.is_empty() => return Ok(Vec::new()),
@@ -97,7 +141,14 @@ impl Leader {
         let permit = self.admit(&call.address, name, 0).map_err(|barred| {
             if barred.is_brief { Fault::Busy } else { EntityError::Refused(barred.why).into() }
         })?;
-        let input = self.input(call, None)?;
+        let mut input = self.input(call, None)?;
+        input.stored = deleted.or(input.stored);
+        // A shared read begins with its slowest subscriber. Those who may not read from there read by themselves.
+        input.context.last_event_id = match events_after(call)? {
+            Some(after) => after,
+            None => self.newest_event(&call.address)?,
+        };
+
         let access = input.access.clone();
 
         let asked = permit.run(&call.address, || {

@@ -90,6 +90,9 @@ impl Leader {
         }
 
         if effects.deletes {
+            if !is_repair(&call.method) {
+                self.keep_state_for_guard(address, &mut changes)?;
+            }
             self.remove_timers(address, &mut changes)?;
             effects.jobs.retain(|(job, _)| !job.is_timer());
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {

@@ -97,6 +97,7 @@ impl Reader {
 #[serde(tag = "type", rename_all = "lowercase", deny_unknown_fields)]
 pub(crate) enum Message {
     Login { id: u64, token: Option<String> },
+    Hello { id: u64, interface: String },
     Call(Invocation),
     Watch(Invocation),
     Follow { id: u64, entity: String, key: String, after: Option<u64> },
@@ -140,7 +141,11 @@ impl Message {
     pub(super) fn id(&self) -> u64 {
         match self {
             Self::Call(invocation) | Self::Watch(invocation) => invocation.id,
-            Self::Login { id, .. } | Self::Follow { id, .. } | Self::Cancel { id } | Self::Ping { id } => *id,
+            Self::Login { id, .. }
+            | Self::Hello { id, .. }
+            | Self::Follow { id, .. }
+            | Self::Cancel { id }
+            | Self::Ping { id } => *id,
         }
     }
 }

@@ -2,18 +2,21 @@
 //!
 //! The calls of one key run one after the other. If the client has to repeat one, those that it has sent behind it are
 //! refused, too. So they keep their order, also if they are repeated at another node while this one still works.
+//! Calls that have arrived before the client closes the socket still run.
 
 use super::message::{Incoming, Invocation, Message, wrong};
-use super::operation::{Prepared, Targets, forward};
-use super::transport::{Transport, is_temporary};
+use super::operation::{Prepared, Targets, forward, problem_of};
+use super::replies::{HeldReplies, Reply, until_watches_have};
+use super::transport::{Output, Transport, UNSENT_BYTES_MAX, is_temporary};
 use crate::call::protocol;
 use crate::call::subscription::Subscription;
 use crate::call::topic::Subscriber;
 use crate::group::node_state::NodeState;
 use crate::service::catalog::OpenEntity;
 use crate::service::routes::OpenMethod;
+use crate::service::typescript;
 use crate::store::rows::Address;
-use actix_http::ws::OpCode;
+use actix_http::ws::{CloseCode, OpCode};
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
 use futures_util::future::{AbortHandle, LocalBoxFuture, abortable};
@@ -27,6 +30,7 @@ use ringwork_http::visitors::quota::Place;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -46,8 +50,9 @@ const PING_EVERY: Duration = Duration::from_secs(30);
 /// What has happened.
 enum Event {
     Received(Incoming),
-    /// The id of a call, its key and its reply.
-    Replied(u64, Address, Result<Vec<u8>, Problem>),
+    Replied(Address, Box<Reply>),
+    /// The first held reply of this key may be sent.
+    WatchesUpdated(Address),
     Unsubscribed(u64, Problem),
     Cancelled,
     MayRead,
@@ -61,23 +66,36 @@ struct Waiting {
     counted: OpenCall,
 }
 
+struct Subscribed {
+    task: AbortHandle,
+    subscriber: Arc<Subscriber>,
+    /// The key of a watch. It is boxed, because the map has room for many entries.
+    watched: Option<Box<Address>>,
+}
+
 pub(super) struct Session {
     state: Data<AppState>,
     targets: Targets,
     peer: Peer,
-    transport: Transport,
+    output: Rc<Output>,
+    message_bytes_max: usize,
     guest: Option<Guest>,
     place: Option<Place>,
     /// Of the task that ends the socket with its login, or without one.
     expiry: Option<AbortHandle>,
     tasks: FuturesUnordered<LocalBoxFuture<'static, Event>>,
-    subscriptions: BTreeMap<u64, (AbortHandle, Arc<Subscriber>)>,
+    subscriptions: BTreeMap<u64, Subscribed>,
+    held: HeldReplies,
     /// For each key with a running call, those behind it.
     queues: BTreeMap<Address, VecDeque<Waiting>>,
     open_calls: usize,
     /// The keys with a call that the client has to repeat.
     interrupted: BTreeSet<Address>,
     may_read: bool,
+    /// A client that has sent `hello` may send any number of calls before it closes. They wait unread.
+    is_greeted: bool,
+    /// Its last login was refused, so its further calls may be meant for another visitor.
+    is_login_in_doubt: bool,
 }
 
 fn not_run(why: &str) -> Problem {
@@ -93,16 +111,24 @@ impl Session {
         state: Data<AppState>,
         local: &NodeState,
         peer: Peer,
-        transport: Transport,
+        transport: &Transport,
     ) -> Box<Self> {
-        let targets = Targets { caller: local.caller.clone(), entities: OpenEntity::all(Some(local)) };
+        let targets = Targets {
+            caller: local.caller.clone(),
+            entities: OpenEntity::all(Some(local)),
+            is_other_release: false,
+        };
         let (guest, place, expiry, tasks, subscriptions, queues, open_calls, interrupted) =
             Default::default();
         Box::new(Self {
             state,
             targets,
             peer,
-            transport,
+            output: transport.output.clone(),
+            message_bytes_max: transport.reader.bytes_max(),
+            held: HeldReplies::default(),
+            is_greeted: false,
+            is_login_in_doubt: false,
             guest,
             place,
             expiry,
@@ -127,7 +153,8 @@ impl Session {
         self.tasks.push(Box::pin(sleep(PING_EVERY - fraction).map(|()| Event::PingDue)));
     }
 
-    pub(super) async fn run(mut self: Box<Self>) {
+    pub(super) async fn run(mut self: Box<Self>, mut transport: Box<Transport>) {
+        transport.unconfirmed_bytes = Some(0);
         let mut closing = self.state.closing.clone();
         self.tasks.push(Box::pin(async move {
             let _ = closing.wait_for(|is_closing| *is_closing).await;
@@ -137,18 +164,46 @@ impl Session {
         self.expiry = Some(self.start(sleep(LOGIN_WITHIN).map(late)));
         self.ping_later();
 
-        let why = self.serve().await.err();
-        let transport = { *self }.transport;
-        Box::pin(transport.close(why)).await;
+        let served = self.serve(&mut transport).await;
+        Box::pin(self.close(*transport, served)).await;
     }
 
-    async fn serve(&mut self) -> Result<(), Problem> {
-        let output = self.transport.output.clone();
+    async fn close(self: Box<Self>, transport: Transport, served: Result<(), Problem>) {
+        let Err(problem) = served else {
+            tokio::join!(self.finish_calls(), transport.close(CloseCode::Normal.into()));
+            return;
+        };
+
+        drop(self);
+        transport.output.problem(None, &problem);
+        let code = if is_temporary(&problem) { CloseCode::Again } else { CloseCode::Policy };
+        transport.close((code, problem.code()).into()).await;
+    }
+
+    /// Runs the calls of a client that has gone. Each has a deadline, and the first one that misses it ends its key's queue.
+    async fn finish_calls(mut self: Box<Self>) {
+        self.place = None;
+        self.output = Rc::default();
+        std::mem::take(&mut self.subscriptions).values().for_each(|subscribed| subscribed.task.abort());
+
+        while !self.queues.is_empty()
+            && let Some(event) = self.tasks.next().await
+        {
+            if let Event::Replied(address, reply) = event {
+                self.continue_queue(address, reply.result.as_ref().is_err_and(is_temporary));
+            }
+        }
+    }
+
+    async fn serve(&mut self, transport: &mut Transport) -> Result<(), Problem> {
+        let output = self.output.clone();
         loop {
             // Tasks come first, so that all their answers go out in one write.
             let event = poll_fn(|context| match self.tasks.poll_next_unpin(context) {
                 Poll::Ready(Some(event)) => Poll::Ready(Ok(event)),
-                _ => self.transport.poll_next(context, self.may_read).map_ok(Event::Received),
+                _ => transport
+                    .poll_next(context, self.may_read && self.open_calls <= OPEN_CALLS_MAX)
+                    .map_ok(Event::Received),
             });
 
             match event.await? {
@@ -161,20 +216,21 @@ impl Session {
                     }
                     self.keep_to_rate();
                 }
-                Event::Replied(id, address, reply) => self.end_call(id, address, reply),
+                Event::Replied(address, reply) => self.end_call(address, *reply),
+                Event::WatchesUpdated(address) => self.release_reply(&address),
                 Event::Unsubscribed(id, problem) => {
                     self.subscriptions.remove(&id);
                     self.refuse(id, problem);
                 }
                 Event::Cancelled => {}
                 Event::MayRead => self.may_read = true,
-                Event::PingDue if !std::mem::take(&mut self.transport.is_alive) => {
+                Event::PingDue if !transport.take_liveness() => {
                     return Err(wrong("the client has not answered a ping"));
                 }
                 Event::PingDue => {
                     // Browsers answer the first one also while a page sleeps. Pages see only the second.
                     output.frame(OpCode::Ping, &[]);
-                    output.frame(OpCode::Text, b"{}");
+                    output.heartbeat();
                     self.ping_later();
                 }
                 Event::Ended(problem) => return Err(problem),
@@ -196,7 +252,7 @@ impl Session {
 
     fn refuse(&self, id: u64, problem: Problem) {
         let masked = self.guest.as_ref().and_then(|guest| guest.mask(problem.status()));
-        self.transport.output.problem(Some(id), &masked.unwrap_or(problem));
+        self.output.problem(Some(id), &masked.unwrap_or(problem));
     }
 
     /// An error ends the socket. Before the login, each one does.
@@ -214,11 +270,21 @@ impl Session {
 
     async fn carry_out(&mut self, message: Message, text: &[u8]) -> Result<(), Problem> {
         match (message, &self.guest) {
-            (Message::Login { id, token }, _) => Box::pin(self.log_in(id, token)).await?,
+            (Message::Login { id, token }, _) => {
+                let logged_in = Box::pin(self.log_in(id, token)).await;
+                self.is_login_in_doubt = self.is_greeted && logged_in.is_err();
+                logged_in?;
+            }
             (_, None) => return Err(wrong("the first message is a login")),
-            (Message::Ping { id }, _) => self.transport.output.reply(id, b"null"),
+            (Message::Hello { interface, .. }, _) => {
+                self.is_greeted = true;
+                self.output.has_parts.set(true);
+                self.targets.is_other_release =
+                    interface != typescript::interface_digest(&self.targets.entities);
+            }
+            (Message::Ping { id }, _) => self.output.reply(id, b"null"),
             (Message::Cancel { id }, _) => {
-                self.subscriptions.remove(&id).into_iter().for_each(|(task, _)| task.abort())
+                self.subscriptions.remove(&id).into_iter().for_each(|subscribed| subscribed.task.abort())
             }
 
             (Message::Follow { id, entity, key, after }, Some(guest)) => {
@@ -229,8 +295,9 @@ impl Session {
                 Message::Watch(asked @ Invocation { id, idempotency_key: None, pipelined: false, .. }),
                 Some(guest),
             ) if text.len() <= WATCH_BYTES_MAX => {
-                let Prepared { request, open, .. } = self.targets.method(asked, text, guest, &self.state)?;
-                self.subscribe(id, request.subscribe(None).await?, Some(open))?;
+                let Prepared { request, open, address } =
+                    self.targets.method(asked, text, guest, &self.state)?;
+                self.subscribe(id, request.subscribe(None).await?, Some((open, address)))?;
             }
             (Message::Watch(_), _) => {
                 return Err(wrong(format!(
@@ -239,10 +306,20 @@ impl Session {
             }
 
             (Message::Call(asked @ Invocation { id, pipelined, .. }), Some(guest)) => {
-                let prepared = self.targets.method(asked, text, guest, &self.state)?;
+                let may_be_repeated =
+                    self.targets.is_other_release.then(|| self.targets.address(&asked)).flatten();
+                let prepared =
+                    self.targets.method(asked, text, guest, &self.state).inspect_err(|problem| {
+                        self.interrupted.extend(may_be_repeated.filter(|_| is_temporary(problem)));
+                    })?;
                 let counted = match self.interrupted.remove(&prepared.address) && pipelined {
                     true => Err(skipped()),
-                    false if self.open_calls < OPEN_CALLS_MAX => guest.begin_call(&self.state),
+                    false if self.is_login_in_doubt => {
+                        Err(not_run("the last login was refused; log in again"))
+                    }
+                    false if self.is_greeted || self.open_calls < OPEN_CALLS_MAX => {
+                        guest.begin_call(&self.state)
+                    }
                     false => Err(not_run(&format!("a socket has up to {OPEN_CALLS_MAX} open calls"))),
                 };
                 let counted =
@@ -264,7 +341,7 @@ impl Session {
 
         let denied = self.start(guest.clone().until_denied(self.state.security.clone()).map(Event::Ended));
         self.expiry.replace(denied).inspect(AbortHandle::abort);
-        for (_, subscriber) in self.subscriptions.values() {
+        for Subscribed { subscriber, .. } in self.subscriptions.values() {
             subscriber.renew(protocol::Guest(guest.visitor().cloned()));
         }
 
@@ -274,9 +351,10 @@ impl Session {
         let reply = json!({
             "visitor": name,
             "expires_in_ms": expires_ms.map(|ms| ms.saturating_sub(self.state.core.clock.wall_ms())),
-            "message_bytes_max": self.transport.reader.bytes_max(),
+            "message_bytes_max": self.message_bytes_max,
+            "interface": typescript::interface_digest(&self.targets.entities),
         });
-        self.transport.output.reply(id, reply.to_string().as_bytes());
+        self.output.reply(id, reply.to_string().as_bytes());
         self.guest = Some(guest);
         Ok(())
     }
@@ -285,10 +363,10 @@ impl Session {
         &mut self,
         id: u64,
         subscription: Subscription,
-        open: Option<&'static OpenMethod>,
+        watch: Option<(&'static OpenMethod, Address)>,
     ) -> Result<(), Problem> {
         // A problem ends whatever has its id.
-        if let Some((task, _)) = self.subscriptions.remove(&id) {
+        if let Some(Subscribed { task, .. }) = self.subscriptions.remove(&id) {
             task.abort();
             return Err(wrong("another subscription had this id; both have ended"));
         }
@@ -296,11 +374,12 @@ impl Session {
             return Err(wrong(format!("a socket has up to {SUBSCRIPTIONS_MAX} subscriptions")));
         }
 
-        let (subscriber, output) = (subscription.subscriber.clone(), self.transport.output.clone());
+        let (subscriber, output) = (subscription.subscriber.clone(), self.output.clone());
+        let (open, watched) = watch.unzip();
         let task = self.start(async move {
             Event::Unsubscribed(id, forward(id, &mut { subscription }, open, &output).await)
         });
-        self.subscriptions.insert(id, (task, subscriber));
+        self.subscriptions.insert(id, Subscribed { task, subscriber, watched: watched.map(Box::new) });
         Ok(())
     }
 
@@ -319,26 +398,60 @@ impl Session {
         let (state, writes) = (self.state.clone(), open.method.writes);
         self.tasks.push(Box::pin(async move {
             let reply =
-                request.encoded_reply().await.map_err(Problem::from).and_then(|it| (open.reply_as_json)(&it));
+                request.encoded_reply().await.map_err(problem_of).and_then(|it| (open.reply_as_json)(&it));
             let status = reply.as_ref().map_or_else(Problem::status, |_| StatusCode::OK);
             counted.end(&state, address.entity(), if writes { "POST" } else { "GET" }, status);
-            Event::Replied(id, address, if writes { reply } else { reply.map_err(Problem::of_a_read) })
+
+            let written_at = (writes && reply.is_ok()).then(|| state.core.clock.moment());
+            let result = if writes { reply } else { reply.map_err(Problem::of_a_read) };
+            Event::Replied(address, Box::new(Reply { id, result, written_at }))
         }));
     }
 
-    fn end_call(&mut self, id: u64, address: Address, mut reply: Result<Vec<u8>, Problem>) {
-        let bytes = || reply.as_ref().map_or_else(|problem| problem.to_json().to_string().len(), Vec::len);
-        if self.transport.output.is_full() && bytes() > SMALL_REPLY_BYTES {
-            reply = Err(Problem::unknown("the call has run, but too many answers wait for the client"));
+    fn send_or_hold(&mut self, address: &Address, reply: Reply) {
+        if self.held.has(address) {
+            return self.held.push(address, reply);
         }
 
-        let is_repeated = reply.as_ref().is_err_and(is_temporary);
-        match reply {
-            Ok(json) => self.transport.output.reply(id, &json),
-            Err(problem) => self.refuse(id, problem),
+        let mut watches =
+            self.subscriptions.values().filter(|it| it.watched.as_deref() == Some(address)).peekable();
+        if let Some(written_at) = reply.written_at
+            && watches.peek().is_some()
+        {
+            let updated = until_watches_have(written_at, watches.map(|it| it.subscriber.clone()).collect());
+            let key = address.clone();
+            self.tasks.push(Box::pin(updated.map(|()| Event::WatchesUpdated(key))));
+            return self.held.push(address, reply);
         }
 
         self.open_calls -= 1;
+        match reply.result {
+            Ok(json) => self.output.reply(reply.id, &json),
+            Err(problem) => self.refuse(reply.id, problem),
+        }
+    }
+
+    fn release_reply(&mut self, address: &Address) {
+        let mut replies = self.held.take(address);
+        if let Some(first) = replies.front_mut() {
+            first.written_at = None;
+        }
+        replies.into_iter().for_each(|reply| self.send_or_hold(address, reply));
+    }
+
+    fn end_call(&mut self, address: Address, mut reply: Reply) {
+        let is_full = self.output.is_full() || self.held.bytes >= UNSENT_BYTES_MAX;
+        if is_full && reply.bytes() > SMALL_REPLY_BYTES {
+            reply.result =
+                Err(Problem::unknown("the call has run, but too many answers wait for the client"));
+        }
+
+        let is_repeated = reply.result.as_ref().is_err_and(is_temporary);
+        self.send_or_hold(&address, reply);
+        self.continue_queue(address, is_repeated);
+    }
+
+    fn continue_queue(&mut self, address: Address, is_repeated: bool) {
         let mut behind = self.queues.remove(&address).unwrap_or_default();
         if is_repeated {
             self.open_calls -= behind.len();

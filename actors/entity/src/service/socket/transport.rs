@@ -1,10 +1,13 @@
-//! The bytes of one socket. Nothing is read from a client while much waits for it.
+//! The bytes of one WebSocket, for both protocols. Nothing is read from a client while much waits for it.
 
 use super::broadcast::{self, SharedStream};
 use super::message::{Incoming, Reader};
-use actix_http::ws::{CloseCode, OpCode, Parser};
+use actix_http::ws::{self, CloseReason, OpCode, Parser};
+use actix_web::HttpRequest;
+use actix_web::http::header::SEC_WEBSOCKET_KEY;
 use bytes::{Buf, BytesMut};
-use ringwork_http::front::{Problem, RawStream};
+use futures_util::future::LocalBoxFuture;
+use ringwork_http::front::{Problem, RawStream, take_connection};
 use ringwork_platform::locks::locked;
 use ringwork_platform::spawner::Spawner;
 use std::cell::{Cell, RefCell};
@@ -14,7 +17,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::Notify;
@@ -23,7 +26,9 @@ const READ_BYTES: usize = 8 * 1024;
 /// Beyond this, subscriptions pause.
 const PAUSE_AT_BYTES: usize = 64 * 1024;
 /// Beyond this, nothing is read, and large replies are dropped.
-const UNSENT_BYTES_MAX: usize = 1024 * 1024;
+pub(super) const UNSENT_BYTES_MAX: usize = 1024 * 1024;
+/// A page sees only whole messages. With one for each so many bytes, it can tell a slow network from a dead one.
+pub(super) const PART_BYTES: usize = 16 * 1024;
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whether the same message may succeed later, or at another node.
@@ -34,19 +39,21 @@ pub(super) fn is_temporary(problem: &Problem) -> bool {
 
 /// What waits for the client.
 #[derive(Default)]
-pub(super) struct Output {
+pub(crate) struct Output {
     unsent: RefCell<BytesMut>,
     drained: Notify,
     /// Many other sockets get the last message, too.
     pub(super) is_broadcast: Cell<bool>,
+    /// The client can join a message from parts.
+    pub(super) has_parts: Cell<bool>,
 }
 
 impl Output {
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.unsent.borrow().len() >= PAUSE_AT_BYTES
     }
 
-    pub(super) async fn until_drained(&self) {
+    pub(crate) async fn until_drained(&self) {
         if self.is_busy() {
             self.drained.notified().await;
         }
@@ -56,7 +63,7 @@ impl Output {
         self.unsent.borrow().len() >= UNSENT_BYTES_MAX
     }
 
-    pub(super) fn frame(&self, code: OpCode, content: &[u8]) {
+    pub(crate) fn frame(&self, code: OpCode, content: &[u8]) {
         Parser::write_message(&mut self.unsent.borrow_mut(), content, code, true, false);
     }
 
@@ -66,7 +73,26 @@ impl Output {
         let _ = write!(text, r#"{{"id":{id},"#);
         fields.iter().for_each(|part| text.extend_from_slice(part));
         text.push(b'}');
-        self.frame(OpCode::Text, &text);
+        self.text(&text);
+    }
+
+    /// Each part but the last one begins with `+`, and the last one with `=`.
+    fn text(&self, text: &[u8]) {
+        let is_split = self.has_parts.get() && text.len() > PART_BYTES;
+        let Some(Ok(mut rest)) = is_split.then(|| str::from_utf8(text)) else {
+            return self.frame(OpCode::Text, text);
+        };
+
+        while !rest.is_empty() {
+            let (part, later) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
+            let mark = if later.is_empty() { "=" } else { "+" };
+            self.frame(OpCode::Text, [mark, part].concat().as_bytes());
+            rest = later;
+        }
+    }
+
+    pub(super) fn heartbeat(&self) {
+        self.frame(OpCode::Text, b"{}");
     }
 
     pub(super) fn reply(&self, id: u64, json: &[u8]) {
@@ -77,22 +103,47 @@ impl Output {
     pub(super) fn problem(&self, id: Option<u64>, problem: &Problem) {
         let message =
             serde_json::json!({ "id": id, "problem": problem.to_json(), "retry": is_temporary(problem) });
-        self.frame(OpCode::Text, message.to_string().as_bytes());
+        self.text(message.to_string().as_bytes());
     }
 }
 
-pub(super) struct Transport {
+pub(crate) struct Transport {
     shared: Arc<Mutex<SharedStream>>,
     spawner: Spawner,
     pub(super) reader: Reader,
-    pub(super) output: Rc<Output>,
-    /// Set when a frame arrives, or the client takes bytes that had to wait.
-    pub(super) is_alive: bool,
+    pub(crate) output: Rc<Output>,
+    /// Set when bytes arrive, or the client takes bytes that had to wait.
+    is_alive: bool,
     is_blocked: bool,
+    /// What has arrived since the last heartbeat that confirms it; `None` in a protocol without heartbeats.
+    pub(super) unconfirmed_bytes: Option<usize>,
+}
+
+/// Checks the request for a WebSocket.
+pub(crate) fn verify_handshake(request: &HttpRequest) -> Result<(), Problem> {
+    ws::verify_handshake(request.head()).map_err(|error| {
+        Problem::bad_request(
+            "bad-header",
+            format!("{error}; a proxy must pass on Upgrade, see docs/browsers.md"),
+        )
+    })
+}
+
+/// Turns the connection of a verified request into a WebSocket. It returns only if that is not possible.
+pub(crate) async fn upgrade(
+    request: &HttpRequest,
+    body_bytes_max: usize,
+    spawner: Spawner,
+    serve: impl FnOnce(Transport) -> LocalBoxFuture<'static, ()> + 'static,
+) -> Problem {
+    let key = request.headers().get(SEC_WEBSOCKET_KEY).map(|key| key.as_bytes());
+    let accept = ws::hash_key(key.unwrap_or_default());
+    take_connection(request, move |stream| serve(Transport::accept(stream, &accept, body_bytes_max, spawner)))
+        .await
 }
 
 impl Transport {
-    pub(super) fn accept(
+    fn accept(
         stream: Box<dyn RawStream + Send>,
         key: &[u8],
         body_bytes_max: usize,
@@ -108,6 +159,7 @@ impl Transport {
             output,
             is_alive: true,
             is_blocked: false,
+            unconfirmed_bytes: None,
         }
     }
 
@@ -146,13 +198,15 @@ impl Transport {
     }
 
     /// Sends the output while it waits for the client's next frame.
-    pub(super) fn poll_next(
+    pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
         may_read: bool,
     ) -> Poll<Result<Incoming, Problem>> {
+        // A client that has gone takes nothing more, but what it has sent before is still read.
         if let Poll::Ready(Err(_)) = self.poll_send(context) {
-            return Poll::Ready(Ok(Incoming::Close));
+            self.output.unsent.take();
+            self.output.drained.notify_waiters();
         }
 
         while may_read && !self.output.is_full() {
@@ -160,24 +214,45 @@ impl Transport {
                 self.is_alive = true;
                 return Poll::Ready(Ok(incoming));
             }
-
-            let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
-            let mut read = ReadBuf::uninit(&mut space);
-            if ready!(Pin::new(&mut locked(&self.shared).stream).poll_read(context, &mut read)).is_err()
-                || read.filled().is_empty()
-            {
+            if !ready!(self.poll_read(context)) {
                 return Poll::Ready(Ok(Incoming::Close));
             }
-            self.reader.received.extend_from_slice(read.filled());
         }
         Poll::Pending
     }
 
-    pub(super) async fn close(mut self, why: Option<Problem>) {
-        let reason = why.map_or(CloseCode::Normal.into(), |problem| {
-            self.output.problem(None, &problem);
-            (if is_temporary(&problem) { CloseCode::Again } else { CloseCode::Policy }, problem.code()).into()
-        });
+    /// Returns false at the end of the connection.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
+        let mut read = ReadBuf::uninit(&mut space);
+        let result = ready!(Pin::new(&mut locked(&self.shared).stream).poll_read(context, &mut read));
+        if result.is_err() || read.filled().is_empty() {
+            return Poll::Ready(false);
+        }
+        self.reader.received.extend_from_slice(read.filled());
+        self.is_alive = true;
+
+        // The ping of a client waits behind its own upload, so it has to hear that this goes on.
+        if let Some(unconfirmed_bytes) = &mut self.unconfirmed_bytes {
+            *unconfirmed_bytes += read.filled().len();
+            if *unconfirmed_bytes >= PART_BYTES {
+                *unconfirmed_bytes = 0;
+                self.output.heartbeat();
+                context.waker().wake_by_ref();
+            }
+        }
+        Poll::Ready(true)
+    }
+
+    /// Whether the client has shown any sign of life since the last call, also one that had to stay unread.
+    pub(super) fn take_liveness(&mut self) -> bool {
+        if !self.is_alive && self.reader.received.len() < self.reader.bytes_max() {
+            let _ = self.poll_read(&mut Context::from_waker(Waker::noop()));
+        }
+        std::mem::take(&mut self.is_alive)
+    }
+
+    pub(crate) async fn close(mut self, reason: CloseReason) {
         Parser::write_close(&mut self.output.unsent.borrow_mut(), Some(reason), false);
 
         // Closing with bytes unread would reset the connection, and the client would lose the reason.

@@ -13,7 +13,7 @@ export declare class CallError<Declined = unknown> extends Error {
 }
 
 export interface CallOptions {
-  /** For how long the call is repeated: 30 seconds by default, and up to an hour. */
+  /** For how long the call is repeated, up to an hour. The default is 30 seconds, and more on a slow network or during a deploy. */
   timeoutMs?: number;
   /** A random one by default. */
   idempotencyKey?: string;
@@ -49,7 +49,10 @@ export type Events<Event> = (onEvent: (event: Event, id: number) => void, option
 /** With `renew`, the last token was refused or ends soon, so do not take it from a cache. `null` is no login. */
 export type GetToken = (wanted: { renew: boolean }) => string | null | Promise<string | null>;
 
-export type Status = { connected: true; visitor: string | null; url: string } | { connected: false; error: CallError };
+/** `isOtherRelease` says that the node has other methods or types than the program that has generated this client. */
+export type Status =
+  | { connected: true; visitor: string | null; url: string; isOtherRelease?: boolean }
+  | { connected: false; error: CallError };
 
 export interface Options {
   onStatus?: (status: Status) => void;
@@ -61,6 +64,8 @@ export interface Options {
 export declare function connect(urls: string | string[], getToken?: GetToken, options?: Options): App;
 
 export interface App {
-  /** Ends the connection and its subscriptions. Open calls fail with the code `closed`. */
+  /** Asks for a new token now. If it is another visitor's, the client closes, and sends no further call. */
+  $renew(): void;
+  /** Ends the connection and its subscriptions. Open calls fail with the code `closed`, but run if it is connected. */
   $close(): void;
 }
