@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { describe, test } from "node:test";
-import { TrustingSocket, WITH_KEY_FILE, cluster, endings, network, nowSeconds, token, until } from "./support.js";
+import { TrustingSocket, WITH_KEY_FILE, cluster, directory, endings, network, nowSeconds, token, until } from "./support.js";
 
 const settings = [...WITH_KEY_FILE, "visitors.requests_per_second=9999", "visitors.sockets_max=99", "http.body_bytes_max=1MiB"];
 const { nodes, admin } = await cluster(process.env.LEDGER, 3, settings, true, { LEDGER_VERSION: "first-board" });
 const client = await nodes[0].client();
+const SLOW = { bitsPerSecond: 400_000, roundTripMs: 300 };
 const texts = (count) => Array.from({ length: count }, (_, number) => String(number));
 const stored = async (key) => (await nodes[0].ask("GET", `/boards/${key}/cards`, admin)).json();
 
@@ -55,6 +57,21 @@ describe("on one release", { concurrency: true, timeout: 120_000 }, () => {
     // Members of the next board with this key get nothing of the first one, and the other way round.
     await Promise.all([eve.join(), eve.add({ text: "next" })]);
     assert.deepEqual([await follow(bob, 0).ended, await follow(eve, 1).ended], [all, ["not-permitted"]]);
+
+    await nodes[0].run("entities", "delete", "boards", "last", "--yes");
+    assert.deepEqual(await follow(bob, 0).ended, ["not-permitted"]);
+  });
+
+  test("an operator's deletion removes what a method's deletion has kept", async () => {
+    const ann = await member("purge", "ann");
+    await ann.close();
+    await nodes[0].run("entities", "delete", "boards", "purge", "--yes");
+    assert.deepEqual(await follow(ann, 0).ended, ["not-permitted"]);
+  });
+
+  test("the command generates the client that the nodes serve", async () => {
+    execFileSync(process.env.LEDGER, ["entities", "typescript", directory], { env: nodes[0].variables });
+    assert(readFileSync(`${directory}/client.js`).equals((await nodes[0].ask("GET", "/entities/client.js")).bytes));
   });
 
   test("subscriptions keep their place among the calls of a page that loads", async () => {
@@ -94,11 +111,49 @@ describe("on one release", { concurrency: true, timeout: 120_000 }, () => {
 
   for (const [what, text, times] of [["reply", "ä€", 100_000], ["call", "x".repeat(500_000), 0]]) {
     test(`a large ${what} passes a slow network`, async () => {
-      const board = await member("slow", "ann", await network(nodes[0].port, { bitsPerSecond: 400_000, roundTripMs: 300 }));
+      const board = await member("slow", "ann", await network(nodes[0].port, SLOW));
       assert.equal(await board.repeat({ text, times }, { timeoutMs: 60_000 }), text.repeat(times));
       assert.equal(board.statuses.length, 1, "it has the same socket");
     });
   }
+
+  test("on a slow network a watch skips outdated values, so calls get through", async () => {
+    const ann = await member("stale", "ann");
+    await ann.add({ text: "x".repeat(50_000) });
+    const bob = await member("stale", "bob", await network(nodes[0].port, SLOW));
+    const shown = [];
+    await new Promise((begun) => bob.cards.watch({}, (cards) => begun(shown.push(cards.length))));
+
+    for (const text of texts(60)) await ann.add({ text });
+    const shownBefore = shown.length;
+    assert.equal(await bob.add({ text: "" }), shown.at(-1));
+    assert(shown.length - shownBefore <= 6, `${shown.length - shownBefore} values were ahead of the reply`);
+  });
+
+  test("a token is renewed between slow uploads", async () => {
+    const getToken = () => token("ann", { exp: nowSeconds() + 6 });
+    const board = await member("upload", "ann", { ...(await network(nodes[0].port, { bitsPerSecond: 1_600_000 })), getToken });
+    await Promise.all(texts(16).map(() => board.repeat({ text: "x".repeat(250_000), times: 0 })));
+    assert.equal(board.statuses.length, 1, "it has the same socket");
+  });
+
+  test("a request for a token that hangs is repeated", async () => {
+    let requests = 0;
+    await member("hang", "ann", { getToken: () => (requests++ ? token("ann") : new Promise(() => {})) });
+    assert.equal(requests, 2);
+  });
+
+  test("a lost network is noticed while a call waits behind a subscription", async () => {
+    const link = await network(nodes[0].port);
+    const board = await member("silent", "ann", link);
+    link.isDown = true;
+    follow(board);
+    const added = board.add({ text: "" });
+
+    await until("it is noticed", () => board.statuses.length > 1);
+    link.isDown = false;
+    assert.equal(await added, 1);
+  });
 
   for (const [who, next] of [["bob", token("bob")], ["nobody", null]]) {
     test(`a renewal as ${who} closes the client`, async () => {

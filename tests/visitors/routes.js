@@ -94,11 +94,11 @@ test("files have ranges", async () => {
 
 test("a deep link gets the page, and a missing script does not", async () => {
   const navigation = { accept: "text/html,*/*;q=0.8" };
-  for (const path of ["/board/7", "/board/7/", "/people/ann.lee"]) assert.equal((await get(path, navigation)).text, "first");
+  for (const path of ["/board/7", "/board/7/", "/people/ann.lee", "/upload"]) assert.equal((await get(path, navigation)).text, "first");
   for (const answer of [await get(SECOND, navigation), await get("/board/7", { accept: "*/*" })]) {
     assert.deepEqual([answer.status, answer.headers["cache-control"]], [404, "no-store"]);
   }
-  assert.equal((await get("/admin/status", navigation)).status, 401);
+  for (const path of ["/admin/status", "/me", "/closed/upload"]) assert.equal((await get(path, navigation)).status, 401);
 });
 
 test("every node has the files of both releases during a deploy, and after it", async () => {
@@ -114,6 +114,7 @@ test("every node has the files of both releases during a deploy, and after it", 
 test("apps and extensions can be allowed", async () => {
   const origins = ["capacitor://localhost", "tauri://localhost", `chrome-extension://${"a".repeat(32)}`];
   await node.stop("SIGTERM");
+  assert.equal((await get("/assets/other.js", {}, nodes[1])).status, 503, "the stopped node may have it");
   node.settings.push(`http.allowed_origins=${origins}`);
   await node.start();
 

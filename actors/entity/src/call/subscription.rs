@@ -95,6 +95,11 @@ impl Subscription {
         }
     }
 
+    /// Says that the last read is passed on, which [`Self::next`] would say only later.
+    pub(crate) fn note_delivered(&self) {
+        locked(&self.subscriber.inbox).note_delivered(self.progress.read_begun);
+    }
+
     /// For a client that cannot take more now. Nothing is kept or read for it until it asks again.
     pub(crate) fn go_back(&mut self, progress: Progress) {
         self.progress = progress;

@@ -2,6 +2,7 @@
 
 use crate::call::method::Allow;
 use crate::group::node_state::NodeState;
+use crate::service::parts;
 use crate::service::routes::{MethodRoute, OpenMethod, Registered, Schema, names, path};
 use actix_web::http::Method;
 use ringwork_http::visitors::routes::{Audience, OpenRoute};
@@ -38,11 +39,12 @@ impl OpenEntity {
         }
     }
 
-    /// Those that a node hosts, or else all of the program, by their names.
+    /// Those that a node hosts, or else those that the program has added, by their names.
     pub(super) fn all(node: Option<&NodeState>) -> Vec<&'static Self> {
         let mut all = Vec::from_iter(inventory::iter::<Self>);
-        all.retain(|it| {
-            node.is_none_or(|node| node.entities.values().any(|kind| kind.type_id == it.type_id))
+        all.retain(|it| match node {
+            Some(node) => node.entities.values().any(|kind| kind.type_id == it.type_id),
+            None => parts::is_registered(it.type_id),
         });
         all.sort_by_key(|entity| entity.present_name);
         all.dedup_by_key(|entity| entity.present_name);

@@ -36,6 +36,10 @@ pub(super) fn register(kind: Kind) {
     locked(&KINDS).insert(kind.name, kind);
 }
 
+pub(super) fn is_registered(type_id: std::any::TypeId) -> bool {
+    locked(&KINDS).values().any(|kind| kind.type_id == type_id)
+}
+
 fn kind_named(name: &str) -> Result<Kind, String> {
     let kinds = locked(&KINDS);
     let known = || Vec::from_iter(kinds.values().map(|kind| kind.present_name)).join(", ");

@@ -29,7 +29,7 @@ enum Pushed {
     Event(Event),
     /// The events up to this id are skipped.
     Behind(u64),
-    End(String),
+    End(CloseCode, String),
 }
 
 fn pushed(follower: Follower) -> impl Stream<Item = Pushed> {
@@ -39,9 +39,12 @@ fn pushed(follower: Follower) -> impl Stream<Item = Pushed> {
         Some(match follower.next().await {
             Ok(event) => (Pushed::Event(event), Some(follower)),
             Err(EntityError::Behind { newest }) => (Pushed::Behind(newest), Some(follower)),
-            Err(EntityError::Failed(_)) => (Pushed::End("a read has failed; see the log".to_owned()), None),
+            Err(error @ EntityError::Denied) => (Pushed::End(CloseCode::Policy, error.to_string()), None),
+            Err(EntityError::Failed(_)) => {
+                (Pushed::End(CloseCode::Again, "a read has failed; see the log".to_owned()), None)
+            }
             // Another node may reach the majority.
-            Err(error) => (Pushed::End(error.to_string()), None),
+            Err(error) => (Pushed::End(CloseCode::Again, error.to_string()), None),
         })
     }))
 }
@@ -52,7 +55,7 @@ fn server_sent(pushed: Pushed) -> event_stream::Event {
         Pushed::Start(id) => block.retry(RETRY_DELAY).kind("start").id(id).json(id.to_string().as_bytes()),
         Pushed::Event(Event { id, json }) => block.id(id).json(json.as_bytes()),
         Pushed::Behind(id) => block.kind("behind").id(id).json(id.to_string().as_bytes()),
-        Pushed::End(why) => block.comment(&why),
+        Pushed::End(_, why) => block.comment(&why),
     }
 }
 
@@ -75,11 +78,11 @@ async fn send_events(transport: &mut Transport, follower: Follower) -> CloseReas
             biased;
             Some(pushed) = next => match socket_message(pushed) {
                 Ok(text) => output.frame(OpCode::Text, text.as_bytes()),
-                Err(why) => return reason(CloseCode::Again, &why),
+                Err(reason) => return reason,
             },
             incoming = poll_fn(|context| transport.poll_next(context, true)) => match incoming {
                 Ok(Incoming::Ping(bytes)) => output.frame(OpCode::Pong, &bytes),
-                Ok(Incoming::Pong) => {}
+                Ok(Incoming::Pong(_)) => {}
                 Ok(Incoming::Close) => return CloseCode::Normal.into(),
                 _ => return reason(CloseCode::Unsupported, "this socket only sends events; use POST for calls"),
             },
@@ -91,12 +94,12 @@ async fn send_events(transport: &mut Transport, follower: Follower) -> CloseReas
 }
 
 /// The error is why the events end.
-fn socket_message(pushed: Pushed) -> Result<String, String> {
+fn socket_message(pushed: Pushed) -> Result<String, CloseReason> {
     match pushed {
         Pushed::Start(id) => Ok(format!(r#"{{"event":"start","id":{id}}}"#)),
         Pushed::Event(Event { id, json }) => Ok(format!(r#"{{"event":"message","id":{id},"data":{json}}}"#)),
         Pushed::Behind(id) => Ok(format!(r#"{{"event":"behind","id":{id}}}"#)),
-        Pushed::End(why) => Err(why),
+        Pushed::End(code, why) => Err(reason(code, &why)),
     }
 }
 

@@ -1,8 +1,8 @@
 //! The routes for pages: one WebSocket for calls, events and watches, its client, and how to log in.
 //! docs/browsers.md has the protocol.
 //!
-//! Reading order: `message` (what clients send), `transport` with `broadcast`, `operation` (one call or subscription),
-//! `replies`, `session`.
+//! Reading order: `message` (what clients send), `transport` with `broadcast` and `window`, `operation` (one call or
+//! subscription), `replies`, `session`.
 
 mod broadcast;
 pub(crate) mod message;
@@ -10,6 +10,7 @@ mod operation;
 mod replies;
 mod session;
 pub(super) mod transport;
+mod window;
 
 use crate::service::catalog::OpenEntity;
 use crate::service::{admin, typescript};

@@ -13,10 +13,10 @@ use super::problem::{OUTCOME, Problem};
 use super::traffic::outcome_with;
 use super::unread::Unread;
 use super::{access, audit};
-use crate::visitors::routes::Audience;
+use crate::visitors::routes::{Audience, DeepLinks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
-use actix_web::http::header::{HeaderName, HeaderValue, UPGRADE};
+use actix_web::http::header::{AUTHORIZATION, HeaderName, HeaderValue, UPGRADE};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
@@ -110,6 +110,18 @@ fn is_file_during_restart(state: &AppState, request: &HttpRequest) -> bool {
         && audience() == Some(Audience::Unchecked)
 }
 
+/// With the route `POST /signup`, a browser that navigates to `/signup` gets the page, and no login prompt for
+/// operators. The router is not asked, because it might reach a closed route first.
+async fn deep_link(state: &AppState, request: &HttpRequest) -> Option<HttpResponse> {
+    let routes = &state.security.visitors()?.routes;
+    let is_anonymous_read = request.method() == Method::GET && !request.headers().contains_key(AUTHORIZATION);
+    if !is_anonymous_read || !routes.has_path_of_author(request) || routes.audience(request).is_some() {
+        return None;
+    }
+
+    request.app_data::<DeepLinks>()?(request.clone()).await
+}
+
 /// Routes that accept HTTP/2. They must not have streams that last, because only connections bound their number.
 pub struct Http2Routes(&'static str);
 
@@ -189,6 +201,12 @@ pub async fn admit(
         _ if preflight.is_some() => {
             let answer = preflight.unwrap_or_else(|| HttpResponse::NoContent().finish());
             request.into_response(answer)
+        }
+        Some(refusal) if method.is_safe() && refusal.status() == StatusCode::UNAUTHORIZED => {
+            match Box::pin(deep_link(&state, request.request())).await {
+                Some(page) => request.into_response(page),
+                None => refused(&state, request, refusal.of_a_read()),
+            }
         }
         Some(refusal) if method.is_safe() => refused(&state, request, refusal.of_a_read()),
         Some(refusal) => refused(&state, request, refusal),

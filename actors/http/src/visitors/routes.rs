@@ -1,8 +1,9 @@
 //! The routes that guests may ask for. All others are closed to them.
 
-use actix_web::HttpRequest;
 use actix_web::dev::ResourceDef;
 use actix_web::http::Method;
+use actix_web::{HttpRequest, HttpResponse};
+use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
 
 /// To whom a route is open.
@@ -18,6 +19,9 @@ pub enum Audience {
 
 /// A method, a pattern exactly as the router has it, and who may use them.
 pub type OpenRoute = (Method, String, Audience);
+
+/// Application data that answers a navigation with the page of a single-page application, if one has that path.
+pub type DeepLinks = Box<dyn Fn(HttpRequest) -> LocalBoxFuture<'static, Option<HttpResponse>>>;
 
 /// Those of a node.
 pub struct OpenRoutes {
@@ -57,15 +61,18 @@ impl OpenRoutes {
 
     /// Whether the request goes to a `public_route` or a `visitor_route`.
     pub(crate) fn is_of_author(&self, request: &HttpRequest) -> bool {
+        self.has_path_of_author(request) && self.audience(request).is_some()
+    }
+
+    /// The same for the path alone. The route may have another method.
+    pub(crate) fn has_path_of_author(&self, request: &HttpRequest) -> bool {
         let path = request.match_info().as_str();
         let is_routed_to_author = || {
             let pattern = request.resource_map().match_pattern(path);
             self.of_author.iter().any(|(_, route, _)| route.pattern() == pattern.as_deref())
         };
         // The first test only saves most requests the search for their route.
-        self.of_author.iter().any(|(_, route, _)| route.is_match(path))
-            && is_routed_to_author()
-            && self.audience(request).is_some()
+        self.of_author.iter().any(|(_, route, _)| route.is_match(path)) && is_routed_to_author()
     }
 
     /// The router names the pattern, so an open one cannot open another route that matches the same path.

@@ -14,6 +14,7 @@ use file::{File, Files};
 use other_releases::OtherReleases;
 use ringwork_http::front::{AppState, not_found};
 use ringwork_http::percent;
+use ringwork_http::visitors::routes::DeepLinks;
 use std::sync::Arc;
 
 const INDEX_FILE: &str = "index.html";
@@ -60,8 +61,13 @@ impl Site {
         self.files.get(&format!("{application}{INDEX_FILE}"))
     }
 
+    async fn only_deep_link(self: Arc<Self>, request: HttpRequest) -> Option<HttpResponse> {
+        let page = self.page_of_deep_link(&path_of(&request), &request)?;
+        Some(answer_deep_link(page, &request).await)
+    }
+
     async fn answer(self: Arc<Self>, request: HttpRequest) -> HttpResponse {
-        let mut path = String::from_utf8_lossy(&percent::decode(request.path(), false)).into_owned();
+        let mut path = path_of(&request);
         if path.ends_with('/') {
             path += INDEX_FILE;
         }
@@ -80,11 +86,7 @@ impl Site {
 
         match (copy, page) {
             (Ok(Some(file)), _) => file.answer(&request, None).await,
-            (_, Some(page)) => {
-                let mut answer = page.answer(&request, None).await;
-                answer.headers_mut().append(VARY, HeaderValue::from_static("accept"));
-                answer
-            }
+            (_, Some(page)) => answer_deep_link(page, &request).await,
             (Ok(None), None) => {
                 // The next release may have it, so no CDN may remember this.
                 let mut answer = not_found(request).await;
@@ -94,6 +96,16 @@ impl Site {
             (Err(problem), None) => problem.response(),
         }
     }
+}
+
+fn path_of(request: &HttpRequest) -> String {
+    String::from_utf8_lossy(&percent::decode(request.path(), false)).into_owned()
+}
+
+async fn answer_deep_link(page: &File, request: &HttpRequest) -> HttpResponse {
+    let mut answer = page.answer(request, None).await;
+    answer.headers_mut().append(VARY, HeaderValue::from_static("accept"));
+    answer
 }
 
 /// The address is relative, so it also works below a path of a proxy.
@@ -128,5 +140,8 @@ pub(super) fn routes_of(folders: Vec<Folder>, state: &AppState) -> Option<Routes
             let site = site.clone();
             app.route(pattern, web::get().to(move |request| site.clone().answer(request)));
         }
+
+        let site = site.clone();
+        app.app_data::<DeepLinks>(Box::new(move |request| Box::pin(site.clone().only_deep_link(request))));
     }))
 }

@@ -103,11 +103,18 @@ impl ProviderSettings {
 
     fn check(&self) -> Result<(), String> {
         let table = self.table();
-        if [&self.issuer, &self.audience, &self.id_claim].iter().any(|text| text.is_empty()) {
-            return Err(format!("tokens need all of {table}.issuer, {table}.audience and {table}.id_claim"));
+        if self.issuer.is_empty() || self.audience.is_empty() {
+            return Err(format!("tokens need both {table}.issuer and {table}.audience"));
         }
-        if self.audience_claim.is_empty() || self.other_audiences.iter().any(String::is_empty) {
-            return Err(format!("{table}.audience_claim and other_audiences cannot have an empty text"));
+        if self.other_audiences.iter().chain([&self.id_claim, &self.audience_claim]).any(String::is_empty) {
+            return Err(format!(
+                "{table}.id_claim, audience_claim and other_audiences cannot have an empty text"
+            ));
+        }
+        if self.audience_claim == "iss" {
+            return Err(format!(
+                "{table}.audience_claim cannot be iss, which all applications of a provider share; try aud or azp"
+            ));
         }
         if self.has_key_file() {
             return Ok(());
@@ -142,7 +149,10 @@ impl VisitorSettings {
 
         for table in &self.other_providers {
             let wrong = |why: &dyn std::fmt::Display| format!("visitors.other_providers: {why}");
-            let other: ProviderSettings = serde_json::from_str(table).map_err(|error| wrong(&error))?;
+            // An error in a value names no position. That would be one in JSON, which the operator has not written.
+            let other: ProviderSettings = serde_json::from_str(table)
+                .and_then(serde_json::from_value)
+                .map_err(|error| wrong(&error))?;
 
             let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
             if !(1..=32).contains(&other.name.len()) || !other.name.bytes().all(is_plain) {

@@ -174,6 +174,17 @@ impl Leader {
         Ok(())
     }
 
+    /// An operator's deletion also removes what a method's deletion has left for the guard.
+    pub(super) fn drop_state_for_guard(
+        &self,
+        address: &Address,
+        changes: &mut Changes,
+    ) -> Result<(), StoreError> {
+        let through = self.pending.read(&address.event(DELETED_THROUGH))?;
+        changes.extend(through.map(|through| (address.deleted_state(through), None)));
+        Ok(())
+    }
+
     /// Followers find a gap, and read the state again.
     pub(super) fn skip_event(&self, address: &Address, changes: &mut Changes) -> Result<(), EntityError> {
         if let Some(newest) = self.pending.read::<u64>(&address.newest_event())? {

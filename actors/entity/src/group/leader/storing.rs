@@ -90,7 +90,9 @@ impl Leader {
         }
 
         if effects.deletes {
-            if !is_repair(&call.method) {
+            if is_repair(&call.method) {
+                self.drop_state_for_guard(address, &mut changes)?;
+            } else {
                 self.keep_state_for_guard(address, &mut changes)?;
             }
             self.remove_timers(address, &mut changes)?;

@@ -22,7 +22,7 @@ pub(super) fn wrong(why: impl Into<String>) -> Problem {
 pub(crate) enum Incoming {
     Text(Bytes),
     Ping(Bytes),
-    Pong,
+    Pong(Bytes),
     Close,
 }
 
@@ -69,7 +69,7 @@ impl Reader {
                     return Ok(Some(Incoming::Text(text)));
                 }
                 Ok(Some(Frame::Ping(bytes))) => return Ok(Some(Incoming::Ping(bytes))),
-                Ok(Some(Frame::Pong(_))) => return Ok(Some(Incoming::Pong)),
+                Ok(Some(Frame::Pong(bytes))) => return Ok(Some(Incoming::Pong(bytes))),
                 Ok(Some(Frame::Close(_))) => return Ok(Some(Incoming::Close)),
                 Ok(Some(Frame::Continuation(Item::FirstText(part) | Item::Continue(part)))) => (part, false),
                 Ok(Some(Frame::Continuation(Item::Last(part)))) => (part, true),

@@ -220,7 +220,12 @@ pub(super) async fn forward(
 
         // What waits is older than the next reply, so a slow client should have little of it.
         drop(read);
-        if output.is_busy() && tokio::time::timeout(SLOW_AFTER, output.until_drained()).await.is_err() {
+        if !output.is_busy() {
+            continue;
+        }
+
+        subscription.note_delivered();
+        if tokio::time::timeout(SLOW_AFTER, output.until_drained()).await.is_err() {
             subscription.go_back(subscription.progress);
             output.until_drained().await;
         }

@@ -201,18 +201,28 @@ impl Session {
             // Tasks come first, so that all their answers go out in one write.
             let event = poll_fn(|context| match self.tasks.poll_next_unpin(context) {
                 Poll::Ready(Some(event)) => Poll::Ready(Ok(event)),
-                _ => transport
-                    .poll_next(context, self.may_read && self.open_calls <= OPEN_CALLS_MAX)
-                    .map_ok(Event::Received),
+                _ => {
+                    // Pongs may wait behind unread calls, whose replies wait for watches. So those must not pause.
+                    let has_room = self.open_calls <= OPEN_CALLS_MAX;
+                    if !has_room {
+                        output.acknowledge(u64::MAX);
+                    }
+                    transport.poll_next(context, self.may_read && has_room).map_ok(Event::Received)
+                }
             });
 
             match event.await? {
                 Event::Received(Incoming::Close) => return Ok(()),
+                // The node has asked for this one, so it does not count against the rate.
+                Event::Received(Incoming::Pong(position))
+                    if position
+                        .first_chunk()
+                        .is_some_and(|it| output.acknowledge(u64::from_be_bytes(*it))) => {}
                 Event::Received(incoming) => {
                     match incoming {
                         Incoming::Text(text) => Box::pin(self.take(&text)).await?,
                         Incoming::Ping(bytes) => output.frame(OpCode::Pong, &bytes),
-                        Incoming::Pong | Incoming::Close => {}
+                        Incoming::Pong(_) | Incoming::Close => {}
                     }
                     self.keep_to_rate();
                 }
@@ -278,7 +288,7 @@ impl Session {
             (_, None) => return Err(wrong("the first message is a login")),
             (Message::Hello { interface, .. }, _) => {
                 self.is_greeted = true;
-                self.output.has_parts.set(true);
+                self.output.is_greeted.set(true);
                 self.targets.is_other_release =
                     interface != typescript::interface_digest(&self.targets.entities);
             }

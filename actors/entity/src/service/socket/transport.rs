@@ -2,6 +2,7 @@
 
 use super::broadcast::{self, SharedStream};
 use super::message::{Incoming, Reader};
+use super::window::Window;
 use actix_http::ws::{self, CloseReason, OpCode, Parser};
 use actix_web::HttpRequest;
 use actix_web::http::header::SEC_WEBSOCKET_KEY;
@@ -44,13 +45,27 @@ pub(crate) struct Output {
     drained: Notify,
     /// Many other sockets get the last message, too.
     pub(super) is_broadcast: Cell<bool>,
-    /// The client can join a message from parts.
-    pub(super) has_parts: Cell<bool>,
+    /// The client has sent `hello`. So it joins a message from parts, and answers pings at once.
+    pub(super) is_greeted: Cell<bool>,
+    window: Window,
 }
 
 impl Output {
     pub(crate) fn is_busy(&self) -> bool {
-        self.unsent.borrow().len() >= PAUSE_AT_BYTES
+        self.unsent.borrow().len() >= PAUSE_AT_BYTES || self.window.is_closed()
+    }
+
+    fn resume_subscriptions(&self) {
+        if !self.is_busy() {
+            self.drained.notify_waiters();
+        }
+    }
+
+    /// See [`Window::acknowledge`].
+    pub(super) fn acknowledge(&self, position: u64) -> bool {
+        let is_new = self.window.acknowledge(position);
+        self.resume_subscriptions();
+        is_new
     }
 
     pub(crate) async fn until_drained(&self) {
@@ -76,10 +91,20 @@ impl Output {
         self.text(&text);
     }
 
-    /// Each part but the last one begins with `+`, and the last one with `=`.
     fn text(&self, text: &[u8]) {
-        let is_split = self.has_parts.get() && text.len() > PART_BYTES;
-        let Some(Ok(mut rest)) = is_split.then(|| str::from_utf8(text)) else {
+        if !self.is_greeted.get() {
+            return self.frame(OpCode::Text, text);
+        }
+
+        self.text_in_parts(text);
+        if let Some(position) = self.window.add(text.len()) {
+            self.frame(OpCode::Ping, &position.to_be_bytes());
+        }
+    }
+
+    /// Each part but the last one begins with `+`, and the last one with `=`.
+    fn text_in_parts(&self, text: &[u8]) {
+        let Some(Ok(mut rest)) = (text.len() > PART_BYTES).then(|| str::from_utf8(text)) else {
             return self.frame(OpCode::Text, text);
         };
 
@@ -183,7 +208,9 @@ impl Transport {
                 written if written < unsent.len() => unsent.advance(written),
                 _ => {
                     *unsent = BytesMut::new();
-                    self.output.drained.notify_waiters();
+                    if !self.output.window.is_closed() {
+                        self.output.drained.notify_waiters();
+                    }
                 }
             }
             (shared.needs_flush, self.is_blocked) = (true, false);
@@ -206,7 +233,7 @@ impl Transport {
         // A client that has gone takes nothing more, but what it has sent before is still read.
         if let Poll::Ready(Err(_)) = self.poll_send(context) {
             self.output.unsent.take();
-            self.output.drained.notify_waiters();
+            self.output.resume_subscriptions();
         }
 
         while may_read && !self.output.is_full() {

@@ -35,6 +35,10 @@ const REFUSALS_FOR_MS = 4000;
 const PATIENCE_MAX = 4;
 /** The node's ping can wait behind a long download. So the client shows that it is alive after so much of one. */
 const [CONFIRM_AFTER_CHARACTERS, CONFIRM_AFTER_MS] = [4096, 10_000];
+/** After so much, calls wait until the node has got it. So the renewal of a token does not queue behind all of them. */
+const UPLOAD_CHARACTERS_MAX = 128 * 1024;
+/** If `getToken` has not returned by then, it is called again. The time doubles, because it may wait for the visitor. */
+const TOKEN_WITHIN_MS = 20_000;
 /** A subscription that only another release has is retried for about an hour. */
 const OTHER_RELEASE_RETRIES_MAX = 900;
 /** How long the reply of a write waits for an interrupted watch of its key. */
@@ -124,8 +128,8 @@ class Connection {
   confirmedAt = performance.now();
   unconfirmedCharacters = 0;
   heartbeatAt = -Infinity;
-  /** When a large message has last made progress, in either direction. */
-  transferredAt = -Infinity;
+  /** Of the calls that may not have reached the node yet. */
+  uploadCharacters = 0;
   /** The beginning of a message that arrives in parts. */
   parts = "";
   lastId = 0;
@@ -137,7 +141,7 @@ class Connection {
   isGreeted = true;
   hasEnded = false;
 
-  /** @param {{ calls: number, patience: number, releaseMisses: number }} client @param {(problem: Problem) => void} onEnd */
+  /** @param {Client} client @param {(problem: Problem) => void} onEnd */
   constructor(client, onEnd) {
     this.client = client;
     this.onEnd = onEnd;
@@ -197,7 +201,7 @@ class Connection {
     if (this.unconfirmedCharacters > CONFIRM_AFTER_CHARACTERS && this.heardAt - this.confirmedAt > CONFIRM_AFTER_MS) this.ping();
 
     // Between its regular heartbeats, the node sends further ones while it receives much.
-    if (text.startsWith("+") || (text === "{}" && this.heardAt - this.heartbeatAt < PING_WITHIN_MS)) this.transferredAt = this.heardAt;
+    if (text.startsWith("+") || (text === "{}" && this.heardAt - this.heartbeatAt < PING_WITHIN_MS)) this.client.transferredAt = this.heardAt;
     if (text === "{}") this.heartbeatAt = this.heardAt;
 
     if (text.startsWith("+")) return void (this.parts += text.slice(1));
@@ -289,6 +293,8 @@ class Client {
   calls = 0;
   failures = 0;
   patience = 1;
+  /** When a large message has last made progress, in either direction. */
+  transferredAt = -Infinity;
   /** How often it has left a node because of another release. */
   releaseMisses = 0;
   /** Orders calls and subscriptions. */
@@ -336,9 +342,19 @@ class Client {
     if (!this.closed) this.connect(renew);
   }
 
-  /** @param {boolean} renew @returns {Promise<string>} The message of a login. */
-  async login(renew) {
-    return JSON.stringify({ type: "login", token: (await this.getToken?.({ renew })) ?? undefined });
+  /** @param {Connection} connection @param {boolean} renew @returns {Promise<string>} The message of a login. */
+  login(connection, renew) {
+    return new Promise((resolve, reject) => {
+      let isSettled = false;
+      const message = async () => JSON.stringify({ type: "login", token: (await this.getToken?.({ renew })) ?? undefined });
+
+      /** A request to the provider can hang when the network changes. The first answer counts. @param {number} withinMs */
+      const ask = (withinMs) => {
+        message().then(resolve, reject).then(() => (isSettled = true));
+        connection.after(withinMs, () => isSettled || ask(Math.min(2 * withinMs, HOUR_MS)));
+      };
+      ask(TOKEN_WITHIN_MS);
+    });
   }
 
   /** @param {boolean} [renew] @returns {Promise<void>} */
@@ -346,8 +362,7 @@ class Client {
     const url = String(this.urls[this.turn++ % this.urls.length]);
     const connection = (this.newest = new Connection(this, (problem) => this.disconnected(problem)));
     try {
-      // This can wait for the visitor, so it has no deadline.
-      const login = await this.login(renew);
+      const login = await this.login(connection, renew);
       if (connection.hasEnded) return;
 
       const late = { code: "disconnected", detail: `${url} does not answer` };
@@ -363,7 +378,8 @@ class Client {
   loggedIn(connection, url, { reply }) {
     // Open calls must not be repeated under another name.
     if (this.visitor !== undefined && this.visitor !== reply.visitor) {
-      const problem = { code: "closed", detail: "the token is now that of another visitor; connect again" };
+      const change = reply.visitor === null ? "the visitor has logged out" : "the token is now that of another visitor";
+      const problem = { code: "closed", detail: `${change}; connect again` };
       const ended = [...this.subscriptions];
       this.close(problem);
       return ended.forEach((subscription) => guarded(() => subscription.take({ problem })));
@@ -387,7 +403,7 @@ class Client {
     const waitMs = Math.min(Math.max(Number(leftMs) * 0.75, 1000), 24 * HOUR_MS);
     const again = () => this.renewLater(connection, Number(leftMs) - waitMs);
 
-    connection.after(waitMs, () => this.login(true).then((login) => this.renew(connection, login), again));
+    connection.after(waitMs, () => this.login(connection, true).then((login) => this.renew(connection, login), again));
   }
 
   /**
@@ -496,7 +512,7 @@ class Client {
 
   /** @param {Queue} queue @returns {boolean} */
   isOnlyDelayed({ otherReleaseAt = -Infinity }) {
-    return performance.now() - Math.max(otherReleaseAt, this.ready?.transferredAt ?? -Infinity) < TIMEOUT_MS;
+    return performance.now() - Math.max(otherReleaseAt, this.transferredAt) < TIMEOUT_MS;
   }
 
   /** @param {Subscription} subscription @returns {boolean} */
@@ -523,7 +539,7 @@ class Client {
       for (const call of queue.calls) {
         if (queue.isPaused && (queue.open || !this.isLeaving)) break;
         queue.isPaused = false;
-        if (!this.isLeaving && connection.openCalls >= OPEN_CALLS_MAX) return;
+        if (!this.isLeaving && (connection.openCalls >= OPEN_CALLS_MAX || connection.uploadCharacters > UPLOAD_CHARACTERS_MAX)) return;
         if (!this.isLeaving && (queue.open >= openOfKeyMax || call.number > waitsFrom)) break;
         if (!call.isSent) this.sendCall(connection, queue, call);
       }
@@ -560,6 +576,13 @@ class Client {
         });
       }
       connection.judge(answer);
+      this.sendCalls();
+    });
+
+    connection.uploadCharacters += text.length;
+    if (connection.uploadCharacters <= UPLOAD_CHARACTERS_MAX || this.isLeaving) return;
+    connection.ask('{"type":"ping"}', () => {
+      connection.uploadCharacters = 0;
       this.sendCalls();
     });
   }

@@ -17,10 +17,15 @@ pub(super) fn has_hash(path: &str) -> bool {
         return false;
     };
 
-    let is_of_bundle = BUNDLE_FOLDERS.iter().any(|folder| path.contains(folder));
-    let may_be_generated = is_of_bundle || is_code(path) || path.contains("/static/media/");
+    let is_in_bundle_folder = BUNDLE_FOLDERS.iter().any(|folder| path.contains(folder));
+    let may_be_generated = is_in_bundle_folder || is_code(path) || path.contains("/static/media/");
     may_be_generated && stem.split(['.', '-']).skip(1).any(is_hexadecimal_hash)
-        || is_of_bundle && ends_with_base64_hash(stem.as_bytes(), is_code(path))
+        || is_in_bundle_folder && ends_with_base64_hash(stem.as_bytes(), is_code(path))
+}
+
+/// Whether a page may need this file although its own release has been replaced.
+pub(super) fn is_of_bundle(path: &str) -> bool {
+    is_code(path) || has_hash(path)
 }
 
 /// A date is none.
@@ -43,8 +48,11 @@ fn ends_with_base64_hash(stem: &[u8], is_code: bool) -> bool {
     let signs = inner_capitals + usize::from(has_inner_digit && hash.iter().any(u8::is_ascii_uppercase));
     let mut words = hash.split(u8::is_ascii_uppercase);
     let is_camel_case = words.all(|word| word.len() >= 2 && word.iter().all(u8::is_ascii_lowercase));
+    let has_year = hash.windows(4).any(|part| part.iter().all(u8::is_ascii_digit));
+
     is_base64
         && !is_camel_case
+        && !has_year
         && if is_code { signs >= 1 } else { signs >= 2 && hash.iter().any(u8::is_ascii_lowercase) }
 }
 
@@ -71,6 +79,7 @@ mod tests {
             "/assets/logo-1024x768.png",
             "/assets/a-IMG_0042.jpg",
             "/app-20270102.js",
+            "/assets/terms-2024Q1v2.pdf",
             "/user-3f2a91bc.json",
             "/assets/ääää.js",
         ] {

@@ -76,8 +76,22 @@ struct Copies {
     files: BTreeMap<String, (Arc<File>, Moment)>,
     rounds_begun: u64,
     rounds_ended: u64,
-    /// The files that the last round has heard of, but could not copy.
-    failed: BTreeSet<String>,
+    /// Of the last round.
+    failed: Failed,
+}
+
+#[derive(Default)]
+struct Failed {
+    /// Those that were listed, but could not be copied.
+    files: BTreeSet<String>,
+    has_silent_member: bool,
+}
+
+impl Failed {
+    /// Other paths still get 404 while a member is down, because most of them are made up.
+    fn may_include(&self, path: &str) -> bool {
+        self.files.contains(path) || self.has_silent_member && names::is_of_bundle(path)
+    }
 }
 
 impl Copies {
@@ -132,7 +146,7 @@ impl OtherReleases {
         self.copies.borrow().files.get(path).map(|(file, _)| file.clone())
     }
 
-    /// `None` if no member that answers has the file.
+    /// `None` if no member has the file.
     pub(super) async fn find(&self, path: &str) -> Result<Option<Arc<File>>, Problem> {
         if let Some(file) = self.copy_of(path) {
             return Ok(Some(file));
@@ -149,7 +163,7 @@ impl OtherReleases {
 
         let ended = changes.wait_for(|copies| copies.rounds_ended > begun || copies.files.contains_key(path));
         let is_certain =
-            matches!(timeout(FOUND_WITHIN, ended).await, Ok(Ok(copies)) if !copies.failed.contains(path));
+            matches!(timeout(FOUND_WITHIN, ended).await, Ok(Ok(copies)) if !copies.failed.may_include(path));
         match self.copy_of(path) {
             None if !is_certain => Err(refused("the files of another release cannot be copied to this node")),
             found => Ok(found),
@@ -180,8 +194,8 @@ impl OtherReleases {
         let mut all = Vec::new();
 
         for (path, file) in self.own.iter().take_while(|_| with_own) {
-            let is_of_bundle = names::is_code(path) || names::has_hash(path);
-            all.push(listed(path, file, if is_of_bundle { BUNDLE_KEPT_FOR } else { OTHERS_KEPT_FOR }));
+            let kept_for = if names::is_of_bundle(path) { BUNDLE_KEPT_FOR } else { OTHERS_KEPT_FOR };
+            all.push(listed(path, file, kept_for));
         }
         for (path, (file, expires)) in self.copies.borrow().files.iter().take_while(|_| with_copies) {
             all.push(listed(path, file, expires.saturating_sub(self.clock.moment())));
@@ -220,13 +234,7 @@ impl OtherReleases {
         }
     }
 
-    /// Returns the files that could not be copied.
-    async fn copy_from(
-        &self,
-        core: &NodeCore,
-        members: &[NodeId],
-        heard: &mut BTreeSet<NodeId>,
-    ) -> BTreeSet<String> {
+    async fn copy_from(&self, core: &NodeCore, members: &[NodeId], heard: &mut BTreeSet<NodeId>) -> Failed {
         let now = self.clock.moment();
         let list = async |node: &NodeId| {
             let question = Question::List { digest: self.digest, with_copies: !heard.contains(node) };
@@ -234,9 +242,12 @@ impl OtherReleases {
         };
         let answers = join_all(members.iter().map(list)).await;
 
-        let mut failed = BTreeSet::new();
+        let mut failed = Failed::default();
         for (node, answer) in members.iter().zip(answers) {
-            let Ok(Answer::List(files)) = answer else { continue };
+            let Ok(Answer::List(files)) = answer else {
+                failed.has_silent_member = true;
+                continue;
+            };
             let mut is_answering = true;
 
             for listed in files.into_iter().filter(|listed| !self.own.contains_key(&listed.path)) {
@@ -252,7 +263,7 @@ impl OtherReleases {
 
                 match file {
                     Some(file) => self.keep(listed.path, file, expires),
-                    None => _ = failed.insert(listed.path),
+                    None => _ = failed.files.insert(listed.path),
                 }
             }
             heard.extend(is_answering.then_some(*node));
