@@ -7,9 +7,11 @@ mod commit_log;
 pub mod disk;
 pub mod engine_log;
 mod format;
+mod gaps;
 mod journal;
 pub mod kept;
 mod keyspace;
+mod layers;
 mod pace;
 mod recovery;
 mod replay;
@@ -22,6 +24,8 @@ mod verify;
 mod workers;
 mod writer;
 
+#[cfg(test)]
+mod aging;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //!
 //! New rows are only appended, and sorted in many at a time. One by one, each would wait for memory a dozen times.
 
-use ringwork_core::module::store::{InlineKey, KeyRange};
+use ringwork_core::module::store::{Direction, InlineKey, KeyRange};
 use std::ops::Bound;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,6 +29,7 @@ pub(super) struct Buffer {
     /// The chunk to which small values are added.
     open_chunk: Option<usize>,
     sorted_rows: usize,
+    has_removals: bool,
     /// The latest rows in the order in which they came, and the hashes of their keys.
     unsorted: Page,
     hashes: Vec<u16>,
@@ -39,6 +40,8 @@ struct Page {
     /// In the order in which they came.
     keys: Vec<u8>,
     entries: Vec<Entry>,
+    /// The entries that are removals.
+    removed: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -62,13 +65,14 @@ impl Page {
     fn insert(&mut self, index: usize, key: &[u8], entry: Entry) {
         self.entries.insert(index, Entry { key_start: self.keys.len() as u32, ..entry });
         self.keys.extend_from_slice(key);
+        self.removed += usize::from(entry.chunk == REMOVED);
     }
 
     fn halves(&self) -> [Self; 2] {
         let (lower, upper) = self.entries.split_at(self.entries.len() / 2);
         [lower, upper].map(|entries| {
             let keys = Vec::with_capacity(self.keys.len());
-            let mut half = Self { keys, entries: Vec::with_capacity(PAGE_ROWS_MAX) };
+            let mut half = Self { keys, entries: Vec::with_capacity(PAGE_ROWS_MAX), removed: 0 };
             for (index, entry) in entries.iter().enumerate() {
                 half.insert(index, self.key(entry), *entry);
             }
@@ -149,10 +153,16 @@ impl Buffer {
         let (number, index) = self.find(key);
         let page = Arc::make_mut(&mut self.pages[number].1);
         match index {
-            Ok(index) => page.entries[index] = Entry { key_start: page.entries[index].key_start, ..entry },
+            Ok(index) => {
+                let before = page.entries[index];
+                page.entries[index] = Entry { key_start: before.key_start, ..entry };
+                page.removed += usize::from(entry.chunk == REMOVED);
+                page.removed -= usize::from(before.chunk == REMOVED);
+            }
             Err(index) => page.insert(index, key, entry),
         }
         self.sorted_rows += usize::from(index.is_err());
+        self.has_removals |= entry.chunk == REMOVED;
 
         if page.entries.len() == PAGE_ROWS_MAX {
             let [lower, upper] = page.halves();
@@ -188,6 +198,55 @@ impl Buffer {
 
     /// The sorted rows of a range that is not empty, in ascending order.
     pub(super) fn range(&self, range: &KeyRange) -> impl DoubleEndedIterator<Item = Row<'_>> + use<'_> {
+        self.pages_in(range).flat_map(move |(page, entries)| {
+            entries.iter().map(move |entry| (page.key(entry), self.value(entry)))
+        })
+    }
+
+    /// The same without the removed ones. A page that has only such rows costs as little as one row.
+    pub(super) fn live_rows(
+        &self,
+        range: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> + use<'_> {
+        let pages = self.pages_in(range).filter(|(page, _)| page.removed < page.entries.len());
+        pages.flat_map(move |(page, entries)| {
+            entries.iter().filter_map(move |entry| self.value(entry).map(|value| (page.key(entry), value)))
+        })
+    }
+
+    /// Returns a test whether the sorted rows have the removal of a key. It is for keys in the order of a scan, and
+    /// searches only when they reach the next row of the buffer.
+    pub(super) fn removal_test(&self, direction: Direction) -> impl FnMut(&[u8]) -> bool {
+        let mut nearest: Option<Row<'_>> = None;
+        let mut is_exhausted = !self.has_removals;
+
+        move |key| {
+            let is_passed =
+                |(next, _): Row<'_>| if direction == Direction::Ascending { next < key } else { next > key };
+            if !is_exhausted && nearest.is_none_or(is_passed) {
+                nearest = self.nearest(key, direction);
+                is_exhausted = nearest.is_none();
+            }
+            nearest == Some((key, None))
+        }
+    }
+
+    /// The first row that a scan from this key would meet. No page is empty.
+    fn nearest(&self, key: &[u8], direction: Direction) -> Option<Row<'_>> {
+        let (number, index) = match (self.find(key), direction) {
+            ((number, Ok(index)), _) => (number, index),
+            // Each page but the first begins with its lowest key, so no page before it need be searched.
+            ((number, Err(index)), Direction::Descending) => (number, index.checked_sub(1)?),
+            ((number, Err(index)), _) if index < self.pages.get(number)?.1.entries.len() => (number, index),
+            ((number, _), _) => (number + 1, 0),
+        };
+
+        let (_, page) = self.pages.get(number)?;
+        let entry = &page.entries[index];
+        Some((page.key(entry), self.value(entry)))
+    }
+
+    fn pages_in(&self, range: &KeyRange) -> impl DoubleEndedIterator<Item = (&Page, &[Entry])> + use<'_> {
         let position = |key: &[u8], is_after: bool| match self.find(key) {
             (number, Ok(index)) => (number, index + usize::from(is_after)),
             (number, Err(index)) => (number, index),
@@ -203,11 +262,11 @@ impl Buffer {
             Bound::Unbounded => (self.pages.len(), 0),
         };
 
-        (start.0..self.pages.len().min(end.0 + 1)).flat_map(move |number| {
+        (start.0..self.pages.len().min(end.0 + 1)).map(move |number| {
             let page = &self.pages[number].1;
             let from = if number == start.0 { start.1 } else { 0 };
             let to = if number == end.0 { end.1 } else { page.entries.len() };
-            page.entries[from..to].iter().map(|entry| (page.key(entry), self.value(entry)))
+            (&**page, &page.entries[from..to])
         })
     }
 }

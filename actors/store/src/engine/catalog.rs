@@ -18,7 +18,7 @@ use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The size at which tables are split. In the engine, the first level below flushed tables holds as many of these as
 /// flushed tables are merged at once, and each further level ten times as many. Its default, 64 MiB and four, is made
@@ -82,6 +82,8 @@ impl Name {
 /// The tables of one keyspace.
 pub(super) struct DiskTree {
     pub(super) tree: AnyTree,
+    /// The removed rows that scans have walked since the last rewrite.
+    pub(super) skipped_rows: AtomicU64,
     is_removed: AtomicBool,
     /// Another process must not open the store while this can still remove files.
     _lock: Arc<File>,
@@ -214,7 +216,12 @@ impl Catalog {
             .index_block_partitioning_policy(PartitioningPolicy::new([false, true]))
             .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
             .open()?;
-        Ok(Arc::new(DiskTree { tree, is_removed: AtomicBool::new(false), _lock: self.lock.clone() }))
+        Ok(Arc::new(DiskTree {
+            tree,
+            skipped_rows: AtomicU64::new(0),
+            is_removed: AtomicBool::new(false),
+            _lock: self.lock.clone(),
+        }))
     }
 
     /// Writes the name and the owner. They are not synced, because each start writes them again if they differ.

@@ -1,5 +1,5 @@
 //! One keyspace on disk: a buffer with its latest rows, the buffer that is being flushed, and the engine's tables. This
-//! module reads through these layers, and moves rows down. `writer` decides when.
+//! module moves rows down through these `layers`, and `writer` decides when.
 //!
 //! Readers hold the set of tables that they read. So they never wait while the engine syncs the next set, and a merge
 //! need not keep old rows for them.
@@ -7,22 +7,18 @@
 use super::buffer::{Buffer, Row};
 use super::catalog::{Catalog, DiskTree, Name, Needed, TABLE_BYTES};
 use super::format::Salt;
+use super::layers::{Layers, Tables, guarded};
 use super::verify::{Fault, Source, TableFile};
 use bytes::Bytes;
-use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, ValueType};
-use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit};
+use ringwork_core::module::store::{Direction, KeyRange, StoreError, Tree, Visit};
 use ringwork_platform::locks::locked;
-use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 /// After this many searches through unsorted rows, it is cheaper to sort them.
 const UNSORTED_SEARCHES_MAX: u32 = 256;
-
-type Find = dyn Fn(&[u8]) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync;
-type Scan = dyn Fn(&KeyRange, Direction, Visit<'_>) -> lsm_tree::Result<()> + Send + Sync;
 
 /// What all keyspaces of a store share.
 #[derive(Default)]
@@ -76,163 +72,6 @@ impl Health {
     }
 }
 
-/// A set of tables. Closures hold it, because the engine does not export its type.
-struct Tables {
-    version: u64,
-    find: Box<Find>,
-    scan: Box<Scan>,
-    /// `None` before the first flush. It keeps the files of a dropped keyspace while they are read.
-    tree: Option<Arc<DiskTree>>,
-    health: Arc<Health>,
-}
-
-/// On some kinds of damage the engine panics.
-fn guarded<T>(read: impl FnOnce() -> lsm_tree::Result<T>) -> lsm_tree::Result<T> {
-    catch_unwind(AssertUnwindSafe(read)).unwrap_or(Err(lsm_tree::Error::Unrecoverable))
-}
-
-impl Tables {
-    fn current(tree: Option<Arc<DiskTree>>, health: Arc<Health>) -> Arc<Self> {
-        let Some(engine) = tree.as_ref().map(|tree| &tree.tree).filter(|_| !health.has_lost_tables) else {
-            let is_lost = health.has_lost_tables;
-            let result = move || if is_lost { Err(lsm_tree::Error::Unrecoverable) } else { Ok(()) };
-            let find = Box::new(move |_: &[u8]| result().map(|()| None));
-            let scan = Box::new(move |_: &KeyRange, _, _: Visit<'_>| result());
-            return Arc::new(Self { version: 0, find, scan, tree, health });
-        };
-
-        let levels = engine.current_version();
-        let version = levels.id();
-        let find = move |key: &[u8]| {
-            let hash = Filter::get_hash(key);
-            let runs = levels.iter_levels().flat_map(|level| level.iter());
-            let mut tables = runs.filter_map(|run| run.get_for_key(key));
-            guarded(|| tables.find_map(|table| table.get(key, SeqNo::MAX, hash).transpose()).transpose())
-        };
-
-        let all = engine.get_version_history_lock().latest_version();
-        let scan = move |range: &KeyRange, direction, visit: Visit<'_>| {
-            let bounds = range.bounds();
-            let mut rows =
-                lsm_tree::Tree::create_internal_range::<&[u8], _>(all.clone(), &bounds, SeqNo::MAX, None);
-            while let Some(row) = guarded(|| next_of(&mut rows, direction).transpose())? {
-                if visit(&row.key.user_key, &row.value).is_break() {
-                    break;
-                }
-            }
-            Ok(())
-        };
-        Arc::new(Self { version, find: Box::new(find), scan: Box::new(scan), tree, health })
-    }
-
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let found = (self.find)(key).map_err(|error| self.error(&error))?;
-        Ok(found.filter(|row| !row.is_tombstone()).map(|row| Bytes::copy_from_slice(&row.value)))
-    }
-
-    #[cold]
-    fn error(&self, error: &lsm_tree::Error) -> StoreError {
-        match self.tree.as_ref().map(|tree| Fault::of_engine(&tree.path().join("tables"), error)) {
-            Some(Fault::Other(error)) => return error,
-            Some(Fault::Damaged(cause)) => self.health.note_damage(cause),
-            None => {}
-        }
-        StoreError::Damaged(self.health.cause().unwrap_or_default().to_owned())
-    }
-}
-
-fn next_of<I: DoubleEndedIterator>(rows: &mut I, direction: Direction) -> Option<I::Item> {
-    match direction {
-        Direction::Ascending => rows.next(),
-        Direction::Descending => rows.next_back(),
-    }
-}
-
-/// A keyspace at one moment. The first layer that knows a key decides.
-#[derive(Clone)]
-struct Layers {
-    active: Arc<Buffer>,
-    flushing: Arc<Buffer>,
-    tables: Arc<Tables>,
-}
-
-impl Layers {
-    fn buffered(&self, key: &[u8], unsorted_rows: usize) -> Option<Option<Bytes>> {
-        let value = self.active.get(key, unsorted_rows).or_else(|| self.flushing.get(key, 0))?;
-        Some(value.map(Bytes::copy_from_slice))
-    }
-}
-
-/// Scans a buffer together with the layers below it.
-fn scan_over(
-    buffer: &Buffer,
-    (range, direction): (&KeyRange, Direction),
-    visit: Visit<'_>,
-    below: impl FnOnce(Visit<'_>) -> lsm_tree::Result<()>,
-) -> lsm_tree::Result<()> {
-    let mut rows = buffer.range(range);
-    let mut rows = std::iter::from_fn(|| next_of(&mut rows, direction)).peekable();
-    if rows.peek().is_none() {
-        return below(visit);
-    }
-
-    let mut show = |(key, value): Row<'_>| value.map_or(Flow::Continue(()), |value| visit(key, value));
-    let mut show_through = |key: &[u8], value: &[u8]| {
-        let is_due =
-            |row: &Row<'_>| if direction == Direction::Ascending { row.0 <= key } else { row.0 >= key };
-        while let Some(row) = rows.next_if(is_due) {
-            show(row)?;
-            if row.0 == key {
-                return Flow::Continue(());
-            }
-        }
-        show((key, Some(value)))
-    };
-
-    let mut flow = Flow::Continue(());
-    below(&mut |key, value| {
-        flow = show_through(key, value);
-        flow
-    })?;
-    if flow.is_continue() {
-        let _ = rows.try_for_each(show);
-    }
-    Ok(())
-}
-
-impl Tree for Layers {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.buffered(key, 0).map_or_else(|| self.tables.get(key), Ok)
-    }
-
-    fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) -> Result<(), StoreError> {
-        if range.is_empty() {
-            return Ok(());
-        }
-
-        // Feeds read their items one by one. Unlike a scan, a lookup skips most tables.
-        if let (Bound::Included(key), true) = (&range.start, range.start == range.end) {
-            let _ = self.get(key)?.map(|value| visit(key, &value));
-            return Ok(());
-        }
-
-        let tables = |visit: Visit<'_>| (self.tables.scan)(range, direction, visit);
-        let older = |visit: Visit<'_>| scan_over(&self.flushing, (range, direction), visit, tables);
-        scan_over(&self.active, (range, direction), visit, older).map_err(|error| self.tables.error(&error))
-    }
-
-    fn snapshot(&self) -> Arc<dyn Tree> {
-        Arc::new(self.clone())
-    }
-
-    /// The number of keys includes those in buffers; the size does not.
-    fn estimate(&self) -> (u64, u64) {
-        let engine = self.tables.tree.as_ref().map(|tree| &tree.tree);
-        let (rows, bytes) = engine.map_or((0, 0), |engine| (engine.approximate_len(), engine.disk_space()));
-        ((rows + self.active.rows() + self.flushing.rows()) as u64, bytes)
-    }
-}
-
 struct State {
     layers: Layers,
     /// The last commit that has added rows, and their number. They are hidden until that commit is visible.
@@ -271,6 +110,8 @@ impl DiskKeyspace {
             active: Arc::new(buffer),
             flushing: Arc::default(),
             tables: Tables::current(tree, health),
+            gaps: Arc::default(),
+            revision: 0,
         };
         let state = Mutex::new(State { layers, last_commit: (0, 0), unsorted_searches: 0 });
 
@@ -279,7 +120,7 @@ impl DiskKeyspace {
         Self { name, number, slot, removals, is_rewritten, flush_lock, tables_lock, signals, state }
     }
 
-    fn tables(&self) -> Arc<Tables> {
+    pub(super) fn tables(&self) -> Arc<Tables> {
         locked(&self.state).layers.tables.clone()
     }
 
@@ -340,6 +181,7 @@ impl DiskKeyspace {
         let count = self.visible_rows(&state);
         if count > 0 {
             Arc::make_mut(&mut state.layers.active).sort(count);
+            state.layers.revision += 1;
         }
         state.unsorted_searches = 0;
         state
@@ -363,14 +205,25 @@ impl DiskKeyspace {
         let tree = self.tree().map_or_else(create, Ok)?;
 
         let frozen = locked(&self.state).layers.flushing.clone();
-        let rows = frozen.range(&KeyRange::all()).map(|(key, value)| {
+        let tables = self.tables();
+
+        // A row that has come and gone within one buffer needs no tombstone. One row stays to record the commit.
+        let is_needed = |(key, value): &Row<'_>| value.is_some() || tables.may_have(key);
+        let mut needed = frozen.range(&KeyRange::all()).filter(is_needed);
+        let first = needed.next().or_else(|| frozen.range(&KeyRange::all()).next());
+        let rows = first.into_iter().chain(needed).map(|(key, value)| {
             let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
             Ok(InternalValue::from_components(key, value.unwrap_or_default(), sequence, kind))
         });
         tree.add_table(rows)?;
 
         self.use_current_tables(&tree);
-        locked(&self.state).layers.flushing = Arc::default();
+
+        // The earlier gaps hold for as long as the frozen buffer hides the rows of its table.
+        let gaps = locked(&self.state).layers.gaps.clone();
+        let gaps = Arc::new(gaps.after_flush(&frozen));
+        let layers = &mut locked(&self.state).layers;
+        (layers.flushing, layers.gaps) = (Arc::default(), gaps);
         Ok(())
     }
 
@@ -429,7 +282,8 @@ impl DiskKeyspace {
     pub(super) fn replace_tree(&self, number: u64, tree: Arc<DiskTree>, health: Arc<Health>) {
         let _alone = locked(&self.tables_lock);
         let tables = Tables::current(Some(tree), health);
-        locked(&self.state).layers.tables = tables;
+        let layers = &mut locked(&self.state).layers;
+        (layers.tables, layers.gaps) = (tables, Arc::default());
         self.number.store(number, Ordering::Relaxed);
     }
 }

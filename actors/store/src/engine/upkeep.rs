@@ -4,12 +4,14 @@
 
 use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
+use super::layers::guarded;
 use super::workers::flush_each;
 use super::writer::Writer;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{Space, StoreError, Tree, Usage};
 use ringwork_platform::locks::locked;
+use ringwork_platform::time::Clock;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -19,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The time between two rounds. What has not changed in that time counts as quiet.
 const ROUND_EVERY: Duration = Duration::from_secs(5);
@@ -30,7 +33,13 @@ const FLUSHED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 const REWRITTEN_BYTES_MIN: u64 = 256 * 1024;
 /// A keyspace is rewritten once one of so many rows is a removal. That bounds the cost for each removal.
 const ROWS_FOR_A_REMOVAL: u64 = 10;
-/// A few removals can hide much data, so once a day any number is enough.
+/// Fewer removals can still hide much data. That is measured once a day, and one of so many bytes is enough.
+const BYTES_FOR_A_HIDDEN_ONE: u64 = 20;
+/// After this time any amount is enough, so that deleted data does not stay on the disk.
+const TOMBSTONES_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+/// Rewriting a row, or so many bytes, costs as much as so many removed rows cost a scan.
+const BYTES_LIKE_A_ROW: u64 = 64;
+const SKIPS_LIKE_A_REWRITE: u64 = 4;
 const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
 /// The rounds until a keyspace is rewritten again, and until all are flushed again.
 const ROUNDS_AFTER_REWRITE: u64 = 12;
@@ -58,8 +67,24 @@ struct Shared {
 }
 
 /// Whether rewriting a keyspace is worth it.
-fn is_due(removals: u64, rows: u64, bytes: u64, is_daily: bool) -> bool {
-    removals > 0 && bytes >= REWRITTEN_BYTES_MIN && (is_daily || removals * ROWS_FOR_A_REMOVAL >= rows)
+fn is_due(removals: u64, rows: u64, bytes: u64) -> bool {
+    removals > 0 && bytes >= REWRITTEN_BYTES_MIN && removals * ROWS_FOR_A_REMOVAL >= rows
+}
+
+/// Whether removed rows have cost its scans as much as a rewrite would.
+fn slows_scans(keyspace: &DiskKeyspace) -> bool {
+    let (rows, bytes) = keyspace.estimate();
+    let cost = (rows + bytes.max(super::catalog::TABLE_BYTES) / BYTES_LIKE_A_ROW) * SKIPS_LIKE_A_REWRITE;
+    keyspace.tree().is_some_and(|tree| tree.skipped_rows.load(Ordering::Relaxed) > cost)
+}
+
+/// The daily check. If a table cannot be read, the rewrite finds out why.
+pub(super) fn hides_enough(keyspace: &DiskKeyspace, now_ms: u64) -> bool {
+    let tables = keyspace.tables();
+    let is_overdue =
+        tables.oldest_tombstone_ms().is_some_and(|written_ms| now_ms > written_ms + TOMBSTONES_KEPT_MS);
+    let bytes = keyspace.estimate().1 / BYTES_FOR_A_HIDDEN_ONE;
+    is_overdue || guarded(|| tables.hide_more_than(bytes)).unwrap_or(true)
 }
 
 impl Upkeep {
@@ -81,8 +106,17 @@ impl Upkeep {
 
         let (wake, woken) = bounded(1);
         let (seqno, removals, number, rewritten_in, flushes_from) = Default::default();
-        let rounds =
-            Rounds { shared: shared.clone(), woken, seqno, removals, number, rewritten_in, flushes_from };
+        let seed = Clock::system().wall_ms() ^ u64::from_le_bytes(shared.writer.salt);
+        let rounds = Rounds {
+            shared: shared.clone(),
+            woken,
+            seqno,
+            removals,
+            number,
+            rewritten_in,
+            flushes_from,
+            seed,
+        };
         let thread = std::thread::Builder::new().name("ringwork-upkeep".to_owned()).spawn(|| rounds.run())?;
         Ok(Self { shared, wake: Some(wake), thread: Some(thread) })
     }
@@ -223,6 +257,8 @@ struct Rounds {
     rewritten_in: BTreeMap<usize, u64>,
     /// The first round that may flush all keyspaces.
     flushes_from: u64,
+    /// Differs between nodes and starts.
+    seed: u64,
 }
 
 impl Rounds {
@@ -250,7 +286,7 @@ impl Rounds {
         let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
 
         // On a full disk, the small ones make room for the large ones.
-        let mut due = if asked > done { writer.keyspaces() } else { self.due() };
+        let mut due = if asked > done { writer.keyspaces() } else { self.due()? };
         due.sort_by_cached_key(|keyspace| keyspace.figure(AbstractTree::disk_space));
         let mut needed_bytes = 0;
         for (at, keyspace) in due.iter().enumerate() {
@@ -296,8 +332,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// The keyspaces with enough removals, and with none since the last round.
-    fn due(&mut self) -> Vec<Arc<DiskKeyspace>> {
+    /// The keyspaces whose rewrite is worth its cost.
+    fn due(&mut self) -> Result<Vec<Arc<DiskKeyspace>>, StoreError> {
         let mut all = self.shared.writer.keyspaces();
         let now =
             all.iter().map(|keyspace| (keyspace.slot, keyspace.removals.load(Ordering::Relaxed))).collect();
@@ -305,18 +341,36 @@ impl Rounds {
 
         self.rewritten_in.retain(|_, round| self.number < *round + ROUNDS_AFTER_REWRITE);
         all.retain(|keyspace| !self.rewritten_in.contains_key(&keyspace.slot));
-        all.retain(|keyspace| {
-            let counted = self.removals.get(&keyspace.slot);
-            // The tables also know the removals of earlier runs.
-            let removals = keyspace.figure(AbstractTree::tombstone_count).max(counted.copied().unwrap_or(0));
-            let (rows, table_bytes) = keyspace.estimate();
-            let bytes = table_bytes + self.shared.writer.state().pace.bytes_of(keyspace.slot);
 
-            let is_daily = self.number.is_multiple_of(ROUNDS_IN_A_DAY);
-            let is_quiet = counted == before.get(&keyspace.slot) || is_daily;
-            is_quiet && is_due(removals, rows, bytes, is_daily)
-        });
-        all
+        let mut due = Vec::new();
+        for keyspace in all {
+            let is_quiet = self.removals.get(&keyspace.slot) == before.get(&keyspace.slot);
+            let has_room = !self.shared.is_full.load(Ordering::Relaxed);
+            if is_quiet && has_room && self.has_many_removals(&keyspace) && !self.is_closing() {
+                // Most removals may be of rows that never were in a table. The flush drops those.
+                keyspace.removals.store(0, Ordering::Relaxed);
+                self.shared.writer.flush(&keyspace)?;
+            }
+
+            // Each keyspace of each node has another time of day, so the work is spread.
+            let is_daily = xxh3_64_with_seed(keyspace.name.as_bytes(), self.seed) % ROUNDS_IN_A_DAY
+                == self.number % ROUNDS_IN_A_DAY;
+            if is_quiet && self.has_many_removals(&keyspace)
+                || slows_scans(&keyspace)
+                || is_daily && hides_enough(&keyspace, Clock::system().wall_ms())
+            {
+                due.push(keyspace);
+            }
+        }
+        Ok(due)
+    }
+
+    fn has_many_removals(&self, keyspace: &DiskKeyspace) -> bool {
+        // The tables also know the removals of earlier runs.
+        let removals =
+            keyspace.figure(AbstractTree::tombstone_count).max(keyspace.removals.load(Ordering::Relaxed));
+        let (rows, table_bytes) = keyspace.estimate();
+        is_due(removals, rows, table_bytes + self.shared.writer.state().pace.bytes_of(keyspace.slot))
     }
 
     fn rewrite(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
@@ -325,6 +379,7 @@ impl Rounds {
 
         keyspace.is_rewritten.store(true, Ordering::Relaxed);
         let rewritten = keyspace.rewrite();
+        keyspace.tree().inspect(|tree| tree.skipped_rows.store(0, Ordering::Relaxed));
         keyspace.is_rewritten.store(false, Ordering::Relaxed);
         self.shared.writer.merge_later(keyspace.slot);
         rewritten.map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
@@ -340,10 +395,9 @@ mod tests {
     use ringwork_core::module::store::{KeyspaceId, Store, Write};
 
     #[test]
-    fn few_removals_wait_for_a_day() {
-        assert!(is_due(100, 1000, 1 << 20, false) && !is_due(99, 1000, 1 << 20, false));
-        assert!(is_due(1, 1000, 1 << 20, true) && !is_due(0, 1000, 1 << 20, true));
-        assert!(!is_due(100, 100, 1000, true), "too small");
+    fn few_removals_cause_no_rewrite() {
+        assert!(is_due(100, 1000, 1 << 20) && !is_due(99, 1000, 1 << 20));
+        assert!(!is_due(100, 100, 1000), "too small");
     }
 
     #[test]

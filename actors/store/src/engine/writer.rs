@@ -34,7 +34,7 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Writer {
     pub(super) directory: PathBuf,
     pub(super) catalog: Catalog,
-    salt: Salt,
+    pub(super) salt: Salt,
     pub(super) signals: Arc<Signals>,
     /// The sequence number of the last commit that is synced.
     synced: AtomicU64,
