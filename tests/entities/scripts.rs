@@ -108,6 +108,53 @@ fn all_lose_power() {
 }
 
 #[test]
+fn followers_lose_power_during_their_syncs() {
+    finds(Mutant::AcknowledgeBeforeSync, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        slow_disks(&cluster, &[second, third], 80);
+        change(&cluster, leader, 7).await;
+
+        kill(&cluster, leader).await;
+        for node in [second, third] {
+            cluster.world().lose_power(node, 0).await;
+        }
+        slow_disks(&cluster, &[second, third], 0);
+        for node in [second, third] {
+            cluster.world().start(node);
+        }
+        pause(40_000).await;
+
+        assert_eq!(tokens(&cluster, second).await, Ok(vec![7]));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_read_waits_only_for_the_writes_of_its_key() {
+    finds(Mutant::ReadPastOwnWrites, 3, async |cluster| {
+        let [leader, ..] = voters(&cluster).await;
+        slow_disks(&cluster, &[1, 2, 3], 240);
+        let written = change_within(&cluster, leader, 7, Vec::new(), 5000);
+        pause(5).await;
+
+        // Some of these keys share the group of the written one.
+        let is_read_quickly = |key: String| {
+            cluster.at(leader, async move |client| {
+                client.at(&key).show().within(Duration::from_millis(180)).await.is_ok()
+            })
+        };
+        let own = is_read_quickly(KEY.to_owned());
+        for other in Vec::from_iter((0..60).map(|number| is_read_quickly(number.to_string()))) {
+            assert_eq!(other.await, Some(true));
+        }
+        assert_eq!(own.await, Some(false));
+
+        written.await.unwrap().unwrap().unwrap();
+        slow_disks(&cluster, &[1, 2, 3], 0);
+    });
+}
+
+#[test]
 fn a_late_call_is_unknown() {
     finds(Mutant::RefuseAfterProposal, 3, async |cluster| {
         voters(&cluster).await;

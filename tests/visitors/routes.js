@@ -1,6 +1,7 @@
 // An application's own routes, and the files of its page.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdirSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
@@ -37,6 +38,27 @@ test("a webhook may have its own login", async () => {
 
   assert.equal((await node.ask("POST", "/webhook", admin, {})).json(), "root");
   assert.equal((await node.ask("POST", "/webhook", token("ann", { exp: nowSeconds() - 99 }), {})).status, 401);
+});
+
+test("the fast path checks the login and the permission of each request", async () => {
+  const reader = JSON.parse(await node.run("user", "add", "rita", "--role", "reader", "--token", "--json")).token;
+
+  // A granted request comes first, so the second one arrives on a connection that is on the fast path.
+  async function second(request, login, between) {
+    const socket = connect({ host: "127.0.0.1", port: node.port, ca });
+    const ask = async (line, secret) => {
+      socket.write(`${line} HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n${secret ? `authorization: Bearer ${secret}\r\n` : ""}\r\n`);
+      return String(await once(socket, "data"));
+    };
+    assert.match(await ask("GET /probes/a/user", reader), /^HTTP.1.1 200.*"rita"/s);
+    await between?.();
+    return ask(request, login).finally(() => socket.destroy());
+  }
+
+  assert.match(await second("GET /probes/a/user", admin), /^HTTP.1.1 200.*"root"/s);
+  assert.match(await second("POST /boards/a/join", reader), /^HTTP.1.1 403/);
+  for (const login of [undefined, `${reader}x`]) assert.match(await second("GET /probes/a/user", login), /^HTTP.1.1 401/);
+  assert.match(await second("GET /probes/a/user", reader, () => node.run("user", "remove", "rita")), /^HTTP.1.1 401/);
 });
 
 test("the limit of a body is the setting", async () => {

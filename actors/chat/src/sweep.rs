@@ -154,7 +154,10 @@ pub(crate) fn find_expired(
 ) -> Result<Scanned, StoreError> {
     let mut marks = Vec::new();
     let mut left = rows;
-    while left > 0 && marks.len() < SCAN_MARKS_MAX {
+
+    // Each replica removes the rows of a mark as soon as it gets it, outside the budget for background work.
+    let mut expired_rows = 0;
+    while left > 0 && marks.len() < SCAN_MARKS_MAX && expired_rows < REMOVED_ROWS_MAX {
         let Some(key) = first_key_from(read, &position.from)? else { return Ok((marks, None)) };
         left = left.saturating_sub(ROWS_PER_USER);
         let Some((user, end)) = layout::split_user(&key) else {
@@ -187,7 +190,13 @@ pub(crate) fn find_expired(
                 Counted::Cut => by_age,
             };
             let cut = matches!(by_count, Counted::Cut);
-            marks.extend(through.map(|through| (user, through)));
+            if let Some(through) = through {
+                newest_first(read, &user, mark, through, &mut |_| {
+                    expired_rows += 1;
+                    if expired_rows < REMOVED_ROWS_MAX { Flow::Continue(()) } else { Flow::Break(()) }
+                })?;
+                marks.push((user, through));
+            }
             if cut {
                 position.from = prefix.to_vec();
                 break;

@@ -6,19 +6,20 @@
 use crate::call::protocol::Frame;
 use crate::raft::message::{Message, Record};
 use crate::raft::trial::Group;
-use crate::service::socket::message::{self, Incoming, Reader};
+use crate::service::socket::message;
 use crate::store::disk::{Table, entry_key, logs_id, parse};
 use bytes::Bytes;
 use ringwork_core::module::store::Store;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::wire::codec;
+use ringwork_http::front::websocket::{Incoming, Reader};
 
 /// What a socket makes of bytes that come in pieces of this size. An error is `None`, and the end.
 pub(crate) fn socket_in_pieces(input: &[u8], piece_bytes: usize) -> Vec<Option<Incoming>> {
     let (mut reader, mut found) = (Reader::new(0), Vec::new());
     for piece in input.chunks(piece_bytes) {
         reader.received.extend_from_slice(piece);
-        while let Some(next) = reader.next().transpose() {
+        while let Some(next) = reader.next_message().transpose() {
             found.push(next.ok());
             if found.last() == Some(&None) {
                 return found;

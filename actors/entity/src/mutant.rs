@@ -66,6 +66,14 @@ pub enum Mutant {
     ReplyWithoutCut,
     /// A cut counts as complete although half of the groups are not read up to it.
     ApplyPartialCut,
+    /// A follower acknowledges entries before they are synced.
+    AcknowledgeBeforeSync,
+    /// A vote leaves before it is synced.
+    VoteBeforeSync,
+    /// The end of a sync also counts for the entries that were written during it.
+    CountLaterEntriesAsSynced,
+    /// A read passes the uncommitted writes of its own key.
+    ReadPastOwnWrites,
 }
 
 #[cfg(feature = "mutants")]

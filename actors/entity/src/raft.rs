@@ -3,14 +3,14 @@
 //! nothing.
 //!
 //! A replica works in rounds: it receives messages, [`Replica::end_round`] says what to store and to send, and it gets
-//! no further message until [`Replica::stored`]. So a leader never counts an acknowledgement of an entry that it has
-//! not synced itself, although it sends entries while it writes them.
+//! no further message until that is written. The sync takes longer, and `syncing` has what waits for it.
 
 mod election;
 mod leading;
 mod log;
 mod members;
 pub(crate) mod message;
+mod syncing;
 #[cfg(test)]
 mod tests;
 #[cfg(any(test, fuzzing))]
@@ -22,12 +22,13 @@ use leading::Leading;
 pub(crate) use leading::Ticket;
 use log::Payloads;
 use message::{
-    Acknowledgement, Append, Body, Config, Entry, Fitness, Members, Message, Position, Record, ReplicaId,
+    Acknowledgement, Append, Body, Config, Entry, Fitness, Members, Message, ONLY_CONFIRMS, Position, Record,
+    ReplicaId,
 };
 use ringwork_core::ids::NodeId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::time::Moment;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// What a replica knows about its node during a round.
@@ -48,6 +49,8 @@ pub(crate) struct ReplicaInput<'a> {
     pub(crate) may_tell_fitness: bool,
     /// How much of the log is kept for a follower that is away.
     pub(crate) log_bytes_max: usize,
+    /// Syncs take so long that entries and reads should not wait for earlier entries.
+    pub(crate) is_pipelined: bool,
 }
 
 /// The results of a round.
@@ -58,7 +61,7 @@ pub(crate) struct Output {
     pub(crate) entries: BTreeMap<u64, Option<Entry>>,
     pub(crate) needs_sync: bool,
     pub(crate) send_now: Vec<(NodeId, Message)>,
-    pub(crate) send_when_stored: Vec<(NodeId, Message)>,
+
     pub(crate) wants_copy: bool,
 }
 
@@ -88,6 +91,14 @@ pub(crate) struct Replica {
     election: Election,
     leading: Option<Leading>,
     output: Output,
+    /// The messages of this round that rely on what is stored.
+    answers: Vec<(NodeId, Message)>,
+    /// Whether this round needs a sync at all, and whether for its record.
+    awaits_sync: bool,
+    has_saved_record: bool,
+    unsynced: VecDeque<syncing::Unsynced>,
+    /// A follower that lacks more of the log than this is better served by a copy.
+    pub(crate) copy_bytes: usize,
 }
 
 impl Replica {
@@ -111,6 +122,11 @@ impl Replica {
             election: Election::new(seed),
             leading: None,
             output: Output::default(),
+            answers: Vec::new(),
+            awaits_sync: false,
+            has_saved_record: false,
+            unsynced: VecDeque::new(),
+            copy_bytes: usize::MAX,
             record,
         };
         replica.load(entries);
@@ -149,6 +165,7 @@ impl Replica {
     /// Stores the record with the next round.
     pub(crate) fn save(&mut self) {
         self.has_new_record = true;
+        self.has_saved_record = true;
         self.output.needs_sync = true;
     }
 
@@ -177,7 +194,7 @@ impl Replica {
     }
 
     fn send(&mut self, to: ReplicaId, node: NodeId, body: Body) {
-        self.output.send_when_stored.push((node, Message { from: self.id(), to, body }));
+        self.answers.push((node, Message { from: self.id(), to, body }));
     }
 
     pub(crate) fn receive(&mut self, node: NodeId, message: Message, input: ReplicaInput) {
@@ -241,6 +258,17 @@ impl Replica {
 
     fn follow(&mut self, from: ReplicaId, node: NodeId, append: Append, input: ReplicaInput) {
         let Append { term, mut sequence, trim, must_copy, commit, .. } = append;
+        if term == self.term() && sequence & ONLY_CONFIRMS != 0 {
+            // This promises nothing for the time after a crash, so it waits for no sync.
+            let body = Body::Acknowledge(Acknowledgement {
+                term,
+                sequence,
+                last: Position::default(),
+                may_lead: false,
+            });
+            return self.output.send_now.push((node, Message { from: self.id(), to: from, body }));
+        }
+
         if term >= self.term() {
             self.append(from, append, input);
             self.election.follow(from, node);
@@ -291,21 +319,12 @@ impl Replica {
         // In this order: `replicate` finds new followers and unreadable entries, which decide what is trimmed.
         self.replicate(input, read);
         self.checkpoint(input);
+        self.awaits_sync = self.output.needs_sync;
         self.take_output()
     }
 
     pub(crate) fn take_output(&mut self) -> Output {
         self.output.record = std::mem::take(&mut self.has_new_record).then(|| self.record.clone());
         std::mem::take(&mut self.output)
-    }
-
-    /// The output of the round and the applied rows are in the store. Returns whether more can be applied now.
-    pub(crate) fn stored(&mut self, is_synced: bool) -> bool {
-        if is_synced {
-            self.synced = self.last().index;
-            self.applied_durably = self.applied;
-        }
-        // Only synced entries are applied, so committed ones may have waited for this sync.
-        is_synced && self.raft.commit_index().get() > self.applied
     }
 }

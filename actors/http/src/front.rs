@@ -33,6 +33,8 @@ pub mod session;
 pub mod spare;
 pub mod traffic;
 mod unread;
+#[doc(hidden)]
+pub mod websocket;
 
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -257,6 +257,11 @@ impl Security {
         Some(self.proxies.load().client(request.peer_addr()?.ip(), request.headers()))
     }
 
+    /// The same from the lines of `X-Forwarded-For`.
+    pub(crate) fn client_behind(&self, peer: IpAddr, forwarded: &[&[u8]]) -> IpAddr {
+        self.proxies.load().client_behind(peer, forwarded.iter().copied())
+    }
+
     /// Whether a client that has logged in has a further permission.
     pub(crate) fn allows(&self, Login(name): &Login, needed: &Needed) -> bool {
         name.ends_with(BY_CERTIFICATE) || self.accounts.load().allow(name, needed)
@@ -283,6 +288,15 @@ impl Security {
             },
         };
         Decision::Made(self.counted(outcome, request.from))
+    }
+
+    /// The login, if [`Self::check`] would grant the request. No failure is counted.
+    pub(crate) fn granted_at_once(&self, request: &AccessRequest) -> Option<Login> {
+        match self.evaluate(request) {
+            Decision::Made(outcome) => outcome.ok(),
+            Decision::Password(check) if self.is_remembered(&check) => self.without_hashing(&check)?.ok(),
+            Decision::Password(_) => None,
+        }
     }
 
     /// Completes when an admitted request is no longer authorized. Used for streaming responses.

@@ -3,6 +3,7 @@
 //!
 //! This crate is internal: any release may change it. `ringwork-runtime` has the paths that earlier releases promised.
 
+pub mod background;
 pub mod delayed_warning;
 pub mod files;
 pub mod locks;

@@ -69,6 +69,8 @@ pub(super) struct Committer {
     unsynced: bool,
     /// No sync has begun since the last commit.
     needs_sync: bool,
+    /// One of those commits was acknowledged with the promise of the interval.
+    owes_sync: bool,
     synced_at: Moment,
     checked_at: Moment,
     broken: Option<StoreError>,
@@ -101,6 +103,7 @@ impl Committer {
             syncer: None,
             unsynced: false,
             needs_sync: false,
+            owes_sync: false,
             synced_at: now,
             checked_at: now,
             broken: None,
@@ -110,9 +113,15 @@ impl Committer {
 
     /// Lets commits go on during the syncs at intervals. These then begin twice as often, and commits only wait for one
     /// that takes half of the interval. So no more than the commits of one interval are ever unsynced.
-    pub(super) fn sync_on_own_thread(&mut self, disk: Arc<DiskWatch>) -> std::io::Result<()> {
-        if let Durability::Interval(every) = &mut self.durability {
-            self.syncer = Some(Syncer::start(self.store.clone(), self.clock.clone(), disk)?);
+    pub(super) fn start_syncer(&mut self, disk: Arc<DiskWatch>, as_task: bool) -> std::io::Result<()> {
+        self.syncer = Some(Syncer::start(
+            self.store.clone(),
+            self.clock.clone(),
+            disk,
+            self.telemetry.clone(),
+            as_task,
+        )?);
+        if !as_task && let Durability::Interval(every) = &mut self.durability {
             *every /= 2;
         }
         Ok(())
@@ -164,15 +173,15 @@ impl Committer {
             Durability::Interval(every) => now >= self.synced_at + every,
             Durability::Sync | Durability::Os => false,
         };
-        if let Some(Err(error)) = self.syncer.as_mut().map(Syncer::check) {
+        if let Some(error) = self.syncer.as_ref().and_then(Syncer::failure) {
             self.fail(shared, error);
         }
+
         if self.needs_sync && due {
-            if self.syncer.as_mut().is_some_and(Syncer::begin) {
-                self.telemetry.storage_syncs.increment();
-                (self.needs_sync, self.synced_at) = (false, now);
-            } else {
-                shared.disk.commits.run(|| self.sync(shared));
+            match self.syncer.as_ref().filter(|syncer| syncer.has_thread()).map(|it| it.begin(self.number)) {
+                Some(true) => (self.needs_sync, self.owes_sync, self.synced_at) = (false, false, now),
+                Some(false) if !self.owes_sync => self.synced_at = now,
+                _ => shared.disk.commits.run(|| self.sync(shared)),
             }
         }
 
@@ -209,6 +218,11 @@ impl Committer {
             (taken, bytes, sync) = (taken + 1, bytes + entry.bytes, sync | entry.sync);
         }
 
+        let is_acknowledged = entries[..taken].iter().any(|entry| entry.staged.is_none());
+        let syncs_always = self.durability == Durability::Sync;
+        sync |= is_acknowledged && syncs_always;
+        self.owes_sync |= is_acknowledged && !writes.is_empty();
+
         let count = writes.len();
         let result = shared.disk.commits.run(|| self.apply(shared, &mut writes, sync));
         shared.waiting.writes.fetch_sub(count, Ordering::Relaxed);
@@ -219,6 +233,20 @@ impl Committer {
             match if let Some(shard) = shard { shard.queue(callback) } else { Err(callback) } {
                 Ok(sleeper) => self.left.sleepers.extend(sleeper),
                 Err(callback) => shared.call(callback),
+            }
+        }
+
+        // Only now, so that a submitter hears of the write before the sync.
+        let mut waiting =
+            entries[..taken].iter_mut().filter_map(|entry| entry.staged.take()?.when_synced).peekable();
+        if result.is_ok()
+            && let Some(syncer) = &self.syncer
+        {
+            if !self.unsynced {
+                waiting.for_each(|done| done());
+            } else if waiting.peek().is_some() || syncs_always {
+                syncer.request(self.number, waiting);
+                self.needs_sync &= !syncs_always;
             }
         }
         taken
@@ -263,13 +291,15 @@ impl Committer {
             }
         }
 
-        if (sync || self.durability == Durability::Sync) && self.unsynced {
+        if sync && self.unsynced {
             self.sync(shared);
         }
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
-        shared.acknowledged.store(self.number, Ordering::Relaxed);
+        if !self.unsynced || self.durability != Durability::Sync {
+            shared.acknowledged.store(self.number, Ordering::Relaxed);
+        }
         Ok(Committed { durable: !self.unsynced })
     }
 
@@ -280,9 +310,12 @@ impl Committer {
         let begun = self.clock.moment();
         match self.store.sync() {
             Ok(()) => {
-                (self.unsynced, self.needs_sync) = (false, false);
+                (self.unsynced, self.needs_sync, self.owes_sync) = (false, false, false);
                 self.synced_at = self.clock.moment();
-                shared.disk.note_sync(self.synced_at.saturating_sub(begun) + self.store.simulated_delay());
+                shared.disk.note_sync_through(
+                    self.number,
+                    self.synced_at.saturating_sub(begun) + self.store.simulated_delay(),
+                );
             }
             Err(error) => {
                 self.fail(shared, error);

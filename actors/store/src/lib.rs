@@ -36,6 +36,7 @@ pub use commit_file::LastCommitFile;
 #[deprecated(note = "use LastCommitFile")]
 pub use commit_file::LastCommitFile as CommitMark;
 pub use commit_file::machine_went_on;
+pub use syncer::WhenSynced;
 
 use bytes::Bytes;
 use committer::{Committer, LastCommit};
@@ -109,6 +110,12 @@ struct Entry {
     done: Option<Done>,
     /// Where `done` runs; `None` for the committing thread.
     shard: Option<Arc<Shard>>,
+    staged: Option<Staged>,
+}
+
+/// See [`Storage::submit_staged`].
+struct Staged {
+    when_synced: Option<WhenSynced>,
 }
 
 /// The interface to the commit queue. Cheap to clone.
@@ -225,7 +232,8 @@ impl Shared {
             let delay =
                 self.state().as_ref().map_or(Duration::ZERO, |state| state.committer.simulated_delay());
             if !delay.is_zero() && !self.queue.is_empty() {
-                tokio::time::sleep(delay).await;
+                // Staged writes spend most of their time in the sync.
+                tokio::time::sleep(if self.queue.is_all_staged() { delay / 8 } else { delay }).await;
             }
             let Some(wait_max) = self.work() else { return };
             if self.queue.is_empty() {
@@ -336,9 +344,7 @@ impl Storage {
             Committer::starting(store, node, last, durability, clock, hybrid, telemetry.clone());
         let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
         let disk = Arc::<DiskWatch>::default();
-        if !as_task {
-            committer.sync_on_own_thread(disk.clone()).map_err(no_thread)?;
-        }
+        committer.start_syncer(disk.clone(), as_task).map_err(no_thread)?;
 
         let shared = Arc::new(Shared {
             queue: Queue::default(),
@@ -382,7 +388,7 @@ impl Storage {
         sync: bool,
         done: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
     ) {
-        self.submit_boxed(writes, sync, Box::new(done), false);
+        self.submit_boxed(writes, sync, Box::new(done), false, None);
     }
 
     /// The same, but a shard runs `done` itself, outside the lock of commits. Only its own callbacks keep their order.
@@ -392,10 +398,41 @@ impl Storage {
         sync: bool,
         done: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
     ) {
-        self.submit_boxed(writes, sync, Box::new(done), true);
+        self.submit_boxed(writes, sync, Box::new(done), true, None);
     }
 
-    fn submit_boxed(&self, writes: Vec<Write>, sync: bool, done: Done, is_called_here: bool) {
+    /// For a submitter that acknowledges nothing before its own sync, such as a Raft log. `when_written` is called as
+    /// soon as the writes can be read. With `when_synced`, a sync follows on another thread while commits go on.
+    /// Neither is called if the store fails.
+    #[doc(hidden)]
+    pub fn submit_staged(
+        &self,
+        writes: Vec<Write>,
+        when_written: impl FnOnce() + Send + 'static,
+        when_synced: Option<WhenSynced>,
+    ) {
+        let done = |result: Result<_, _>| {
+            if result.is_ok() {
+                when_written();
+            }
+        };
+        self.submit_boxed(writes, false, Box::new(done), false, Some(Staged { when_synced }));
+    }
+
+    /// Whether syncs are so quick that waiting for one costs less than the smaller batches of going on without it.
+    #[doc(hidden)]
+    pub fn has_quick_syncs(&self) -> bool {
+        self.0.disk.has_quick_syncs()
+    }
+
+    fn submit_boxed(
+        &self,
+        writes: Vec<Write>,
+        sync: bool,
+        done: Done,
+        is_called_here: bool,
+        staged: Option<Staged>,
+    ) {
         let bytes = writes.iter().map(|w| w.key.len() + w.value.as_ref().map_or(0, Bytes::len)).sum();
         self.0.waiting.writes.fetch_add(writes.len(), Ordering::Relaxed);
         self.0.waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -405,7 +442,9 @@ impl Storage {
         shard.iter().filter(|_| commits_here).for_each(|shard| shard.commit_later());
 
         let shard = shard.filter(|_| is_called_here);
-        if let Err(mut entry) = self.0.queue.push(Entry { writes, bytes, sync, done: Some(done), shard }) {
+        if let Err(mut entry) =
+            self.0.queue.push(Entry { writes, bytes, sync, done: Some(done), shard, staged })
+        {
             if let Some(done) = entry.done.take() {
                 done(Err(stopped()));
             }
@@ -425,7 +464,7 @@ impl Storage {
     /// The number of the last commit that is as durable as an acknowledgement promises. Only a loss of data can take
     /// the store back to before it, unless the node knows that it may have lost unsynced writes.
     pub fn last_acknowledged(&self) -> u64 {
-        self.0.acknowledged.load(Ordering::Relaxed)
+        self.0.acknowledged.load(Ordering::Relaxed).max(self.0.disk.synced_commit.load(Ordering::Relaxed))
     }
 
     /// Whether the last syncs have taken long.

@@ -87,6 +87,10 @@ impl Queue {
         self.waiting().entries.is_empty()
     }
 
+    pub(super) fn is_all_staged(&self) -> bool {
+        self.waiting().entries.iter().all(|entry| entry.staged.is_some())
+    }
+
     /// For the thread: takes all entries.
     pub(super) fn take(&self) -> Vec<Entry> {
         let mut waiting = self.waiting();
@@ -133,7 +137,14 @@ mod tests {
 
     fn entry(trees: &[u32], sync: bool) -> Entry {
         let write = |tree: &u32| Write { tree: TreeSlot(*tree), key: Bytes::from_static(b"k"), value: None };
-        Entry { writes: trees.iter().map(write).collect(), bytes: trees.len(), sync, done: None, shard: None }
+        Entry {
+            writes: trees.iter().map(write).collect(),
+            bytes: trees.len(),
+            sync,
+            done: None,
+            shard: None,
+            staged: None,
+        }
     }
 
     #[test]

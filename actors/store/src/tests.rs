@@ -201,6 +201,37 @@ impl Store for SyncsSlowly {
 }
 
 #[tokio::test]
+async fn staged_writes_go_on_during_a_sync_and_do_not_count_as_synced_by_it() {
+    let (end_sync, ends) = crossbeam_channel::bounded(0);
+    let awaited = Arc::new(AtomicU64::new(0));
+    let (storage, tree) =
+        start(SyncsSlowly(MemoryStore::new(), ends, awaited.clone()), Durability::Sync, Clock::system());
+    let write = async || {
+        let (written, is_written) = tokio::sync::oneshot::channel();
+        let (synced, is_synced) = tokio::sync::oneshot::channel();
+        let writes = vec![Write { tree, key: "key".into(), value: None }];
+        storage.submit_staged(writes, || _ = written.send(()), Some(Box::new(|| _ = synced.send(()))));
+        is_written.await.unwrap();
+        is_synced
+    };
+
+    let mut first = write().await;
+    while storage.0.telemetry.storage_syncs.value() == 0 {
+        tokio::task::yield_now().await;
+    }
+    let second = write().await;
+    assert!(first.try_recv().is_err());
+    assert_eq!((awaited.load(Ordering::SeqCst), storage.last_acknowledged()), (0, 0));
+
+    for result in [Ok(()), Err(StoreError::Broken("planted".to_owned()))] {
+        end_sync.send_timeout(result, Duration::from_secs(30)).unwrap();
+    }
+    assert!(first.await.is_ok() && second.await.is_err());
+    assert_eq!(storage.last_acknowledged(), 1);
+    assert!(storage.failure().await.to_string().contains("planted"));
+}
+
+#[tokio::test]
 async fn commits_wait_only_for_a_late_sync() {
     let (end_sync, ends) = crossbeam_channel::bounded(0);
     let (now, awaited) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));

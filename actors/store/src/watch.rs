@@ -1,12 +1,15 @@
 //! Tells whether the disk is slow or hangs. The threads that wait for the disk only count; another one looks at them.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::time::Duration;
 
 /// The disk is slow after so many syncs in a row that took this long, and fast after as many that took half of it.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 const SYNCS_IN_A_ROW: u64 = 5;
+/// Syncs are quick if so many of the last sixteen took less than this. The others may have waited for a processor.
+const QUICK_SYNCS_MIN: u32 = 3;
+const QUICK_SYNC: Duration = Duration::from_millis(1);
 
 /// One kind of work that one thread does at a time.
 #[derive(Default)]
@@ -46,10 +49,27 @@ pub(super) struct DiskWatch {
     is_slow: AtomicBool,
     /// The syncs in a row that contradict `is_slow`.
     contrary_syncs: AtomicU64,
+    /// A bit for each of the last syncs.
+    quick_syncs: AtomicU16,
+    /// The number of the last commit that is synced.
+    pub(super) synced_commit: AtomicU64,
 }
 
 impl DiskWatch {
-    pub(super) fn note_sync(&self, took: Duration) {
+    pub(super) fn has_quick_syncs(&self) -> bool {
+        self.quick_syncs.load(Relaxed).count_ones() >= QUICK_SYNCS_MIN
+    }
+
+    /// A sync without a new commit says nothing about the disk.
+    pub(super) fn note_sync_through(&self, commit: u64, took: Duration) {
+        if self.synced_commit.fetch_max(commit, Relaxed) < commit {
+            self.note_sync(took);
+        }
+    }
+
+    fn note_sync(&self, took: Duration) {
+        self.quick_syncs.store(self.quick_syncs.load(Relaxed) << 1 | u16::from(took < QUICK_SYNC), Relaxed);
+
         let is_slow = self.is_slow.load(Relaxed);
         let is_contrary = if is_slow { took < SLOW_SYNC / 2 } else { took >= SLOW_SYNC };
         let count = if is_contrary { self.contrary_syncs.load(Relaxed) + 1 } else { 0 };

@@ -161,6 +161,8 @@ pub struct ReplyTo<V: Vnode> {
     begun: bool,
     /// The receiver compares the page with those of other replicas, so it may lack a write.
     pub(crate) is_compared: bool,
+    /// The vnode has given itself this command.
+    pub(crate) is_background: bool,
     /// The refusal that is sent if this is dropped before the turn. `None` stands for "the vnode ended".
     if_dropped: Option<Refusal>,
     /// The client's request, if it is traced.
@@ -175,6 +177,7 @@ impl<V: Vnode> ReplyTo<V> {
             begun: false,
             if_dropped: None,
             is_compared: false,
+            is_background: false,
             request: ringwork_platform::trace::current(),
         }
     }
@@ -187,7 +190,20 @@ impl<V: Vnode> ReplyTo<V> {
 
     /// A handle for a request whose reply is not needed.
     pub fn nobody() -> Self {
-        Self { to: None, begun: false, if_dropped: None, is_compared: false, request: None }
+        Self {
+            to: None,
+            begun: false,
+            if_dropped: None,
+            is_compared: false,
+            is_background: false,
+            request: None,
+        }
+    }
+
+    pub(crate) fn background() -> Self {
+        let mut reply = Self::nobody();
+        reply.is_background = true;
+        reply
     }
 
     pub(crate) fn request(&self) -> Option<ringwork_core::ids::RequestId> {

@@ -250,7 +250,7 @@ impl<V: Vnode> RunningVnode<V> {
             (Some(waiting), message) => waiting.push_back(message),
             (None, HeldMessage::Request(posted)) => self.handle_request(posted.message),
             (None, HeldMessage::Continue(next)) => self.run(next.command, next.reply, next.sync, next.reads),
-            (None, HeldMessage::Own(command)) => self.run(command, ReplyTo::nobody(), false, None),
+            (None, HeldMessage::Own(command)) => self.run(command, ReplyTo::background(), false, None),
             (None, HeldMessage::Finish(finish)) => self.finish(finish),
         }
     }

@@ -54,6 +54,7 @@ use ringwork_core::module::outbox::Job;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::background::Slice;
 use ringwork_platform::time::Moment;
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -64,6 +65,8 @@ use std::time::Duration;
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 const IDLE_STEP_PAUSE: Duration = Duration::from_millis(100);
 const FAILED_STEP_PAUSE: Duration = Duration::from_secs(1);
+/// A step waits no longer for the budget of its worker.
+const POSTPONED_MAX: Duration = Duration::from_secs(2);
 
 /// The end of work that ran beside the leader.
 pub(crate) enum Completion {
@@ -345,23 +348,36 @@ impl Leader {
         self.feed.release_expired(now, &mut self.pending);
         self.run_next_messages();
 
-        if !replica.is_passing_on()
+        // Without any budget, a group still starts one job and gives one run its turn, so that none stands still.
+        let slice = Slice::begin();
+        let has_budget = !slice.left().is_zero();
+        let until = self.now() + slice.left();
+        let is_due = |at: Moment| has_budget || now > at + POSTPONED_MAX;
+        if is_due(self.step_at)
+            && !replica.is_passing_on()
             && self.may(Work::Request)
             && let Err(error) = self.step(now)
         {
             tracing::error!(group = self.group, %error, "cannot read the collections or indexes of entities");
         }
         if !replica.is_passing_on() && self.may(Work::Job) {
-            for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
+            let started = self.start_jobs(until);
+            let swept = if is_due(self.receipts.sweep_at) { self.sweep(now) } else { Ok(()) };
+            for error in [started, swept].into_iter().filter_map(Result::err) {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
             }
             self.survey(now);
         }
 
-        self.give_turns(replica.is_passing_on());
+        self.give_turns(replica.is_passing_on(), until);
+        drop(slice);
 
         // A job that has just met the damage must not count as a failed attempt.
-        if self.pending.stored.is_damaged() { Ok(()) } else { self.pending.advance(replica) }
+        if self.pending.stored.is_damaged() {
+            Ok(())
+        } else {
+            self.pending.advance(replica, input.is_pipelined)
+        }
     }
 
     /// The round has been stored. Returns whether there is work for another one.

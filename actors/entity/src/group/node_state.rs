@@ -14,6 +14,7 @@ use ringwork_core::wire::WireError;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
+use ringwork_store::WhenSynced;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -175,14 +176,15 @@ impl NodeState {
         locked(&self.summaries).iter().map(figure).sum()
     }
 
-    /// Stores a round. If the store fails, the node ends, and `done` is never called.
+    /// Stores a round. If the store fails, the node ends, and neither function is called.
     pub(crate) fn submit(
         self: &Arc<Self>,
         logs: &Table,
         mut writes: Vec<Write>,
-        sync: bool,
-        done: impl FnOnce() + Send + 'static,
+        when_written: impl FnOnce() + Send + 'static,
+        when_synced: Option<WhenSynced>,
     ) -> Result<(), WireError> {
+        let sync = when_synced.is_some();
         let _in_order = locked(&self.submitting);
         let mut detector = locked(&self.detector);
         for disk in std::mem::take(&mut detector.unstored) {
@@ -196,14 +198,15 @@ impl NodeState {
         drop(detector);
 
         let local = self.clone();
-        self.node.storage.submit(writes, sync, move |result| {
-            if result.is_ok() {
-                if sync {
-                    locked(&local.detector).own.rounds = rounds;
-                }
+        let when_synced = when_synced.map(|done| -> WhenSynced {
+            Box::new(move || {
+                let mut detector = locked(&local.detector);
+                detector.own.rounds = detector.own.rounds.max(rounds);
+                drop(detector);
                 done();
-            }
+            })
         });
+        self.node.storage.submit_staged(writes, when_written, when_synced);
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ use ringwork_core::wire::blob::Blob;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Permit, Permits, Postbox, Posted};
 use ringwork_platform::time::Moment;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -80,6 +80,8 @@ pub(crate) enum Event {
     /// Begins a round, after the events that are in the mailbox already.
     Round,
     RoundStored,
+    /// The sync with this number has ended.
+    Synced(u64),
     Tick,
 }
 
@@ -140,6 +142,7 @@ struct RoundInput {
     may_tell_fitness: bool,
     disk: u64,
     log_bytes_max: usize,
+    is_pipelined: bool,
     target: Option<TargetKey>,
 }
 
@@ -157,6 +160,7 @@ impl RoundInput {
             fitness,
             may_tell_fitness,
             log_bytes_max,
+            is_pipelined: self.is_pipelined,
         }
     }
 }
@@ -183,6 +187,11 @@ pub(crate) struct GroupWorker {
     /// The groups that take part in the next round.
     due: BTreeSet<GroupId>,
     storing: Option<round::Round>,
+    /// The rounds that wait for their syncs, and the number of the last of those.
+    syncing: VecDeque<round::Syncing>,
+    last_sync: u64,
+    /// A round begins here, because this group has got nothing of the last budget for background work.
+    first_group: GroupId,
     is_round_posted: bool,
     is_tick_due: bool,
     timer: Option<(Moment, SpawnHandle)>,
@@ -213,6 +222,9 @@ impl GroupWorker {
             changes: Vec::new(),
             due: BTreeSet::new(),
             storing: None,
+            syncing: VecDeque::new(),
+            last_sync: 0,
+            first_group: 0,
             is_round_posted: false,
             is_tick_due: false,
             timer: None,
@@ -296,6 +308,7 @@ impl GroupWorker {
             Event::Spawn(task) => drop(actix_rt::spawn(task)),
             Event::Tick => self.is_tick_due = true,
             Event::RoundStored => self.end_round(),
+            Event::Synced(number) => self.end_sync(number),
             Event::Round => {
                 self.is_round_posted = false;
                 let next_tick = self.begin_round()?;
@@ -304,7 +317,8 @@ impl GroupWorker {
         }
 
         let has_work = self.is_tick_due || !self.due.is_empty() || !self.changes.is_empty();
-        if has_work && self.storing.is_none() && !std::mem::replace(&mut self.is_round_posted, true) {
+        if has_work && !self.is_round_posted && self.may_begin_round() {
+            self.is_round_posted = true;
             self.postbox.post_control(Event::Round);
         }
         Ok(())
@@ -431,6 +445,7 @@ impl GroupWorker {
             },
             disk,
             log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups) * 1024,
+            is_pipelined: !node.storage.has_quick_syncs(),
             target: Some(state.target().key()),
         };
 

@@ -1,6 +1,9 @@
-//! What a leader sends to each follower. One append is under way at a time, so entries gather while it is.
+//! What a leader sends to each follower. With quick syncs one append is under way at a time, so entries gather while it
+//! is. With slower ones, a follower that keeps up gets further entries before it has acknowledged the last ones.
 
-use super::message::{Acknowledgement, Append, Body, Entry, Fitness, Message, Position, ReplicaId};
+use super::message::{
+    Acknowledgement, Append, Body, Entry, Fitness, Message, ONLY_CONFIRMS, Position, ReplicaId,
+};
 use super::{Replica, ReplicaInput};
 use crate::mutant::{Mutant, planted};
 use ringwork_core::ids::NodeId;
@@ -20,6 +23,8 @@ const COMMIT_DELAY: Duration = Duration::from_millis(200);
 /// An append takes no further entry beyond these.
 const APPEND_BYTES: usize = 128 * 1024;
 const APPEND_ENTRIES_MAX: usize = 512;
+/// A follower that lacks more than this, or than the size of one append, gets one append at a time.
+const PIPELINED_ENTRIES_MAX: u64 = 32;
 
 /// What must be reached before a reply may leave.
 #[derive(Clone, Copy, Default)]
@@ -31,6 +36,13 @@ pub(crate) struct Ticket {
 #[derive(Default)]
 pub(super) struct Follower {
     pub(super) matched: u64,
+    /// How far the library knows that.
+    pub(super) counted: u64,
+    /// The last entry that was sent.
+    sent_through: u64,
+    /// Of the appends that only ask for a confirmation.
+    asked_sequence: u64,
+    confirmed_sequence: u64,
     pub(super) may_lead: bool,
     pub(super) fitness: Fitness,
     /// What it has said since its last acknowledgement.
@@ -55,6 +67,8 @@ pub(super) struct Leading {
     sequence: u64,
     /// Reads wait for an acknowledgement of this append, or of a later one.
     wanted_sequence: u64,
+    /// The same for reads that do not wait for earlier entries.
+    urgent_sequence: u64,
     /// An entry up to this one cannot be read. The log is trimmed, so that the follower copies the rows instead.
     pub(super) unreadable: u64,
     /// The replicas that invited nodes have offered.
@@ -73,6 +87,7 @@ impl Leading {
             followers: BTreeMap::new(),
             sequence: 0,
             wanted_sequence: 0,
+            urgent_sequence: 0,
             unreadable: 0,
             accepted: BTreeMap::new(),
             invite_at: now,
@@ -140,11 +155,21 @@ impl Replica {
         Ticket { index: 0, sequence: leading.wanted_sequence }
     }
 
+    /// The same, but followers answer also while they sync earlier entries.
+    pub(crate) fn confirm_at_once(&mut self) -> Ticket {
+        let ticket = self.confirm();
+        self.leading.iter_mut().for_each(|leading| leading.urgent_sequence = ticket.sequence);
+        ticket
+    }
+
     /// For a ticket of the present leadership.
     pub(crate) fn has_reached(&self, ticket: Ticket) -> bool {
         let has_confirmed = |id, _| {
             id == self.id()
-                || self.follower(id).map_or(0, |follower| follower.acknowledged_sequence) >= ticket.sequence
+                || self
+                    .follower(id)
+                    .map_or(0, |follower| follower.acknowledged_sequence.max(follower.confirmed_sequence))
+                    >= ticket.sequence
         };
         self.applied >= ticket.index && self.config.has_majority(has_confirmed)
     }
@@ -180,15 +205,8 @@ impl Replica {
 
     pub(super) fn count(&mut self, from: ReplicaId, acknowledgement: Acknowledgement, input: ReplicaInput) {
         let Acknowledgement { term, sequence, last, may_lead } = acknowledgement;
-        // A leader that commits its own removal may stop before the others know of it. They could then need its vote,
-        // which it would refuse them for its longer log. So it leaves that commit to its successor.
-        if term > self.term() || !self.is_being_removed() {
-            let reply = noraft::Message::AppendEntriesReply {
-                from: from.into(),
-                term: term.into(),
-                last_position: last.into(),
-            };
-            self.step(&reply, input);
+        if term > self.term() {
+            self.pass_acknowledgement(from, term, last, input);
         }
 
         let is_current = term == self.term();
@@ -198,6 +216,10 @@ impl Replica {
         let Some(follower) = leading.and_then(|leading| leading.followers.get_mut(&from)) else { return };
         // An announcement belongs to one acknowledgement. Take it first, so that it is dropped with an outdated one.
         let fitness = std::mem::take(&mut follower.announced_fitness);
+        if sequence & ONLY_CONFIRMS != 0 {
+            follower.confirmed_sequence = follower.confirmed_sequence.max(sequence & !ONLY_CONFIRMS);
+            return;
+        }
         if sequence <= follower.acknowledged_sequence {
             return;
         }
@@ -213,6 +235,7 @@ impl Replica {
         if is_match {
             follower.matched = last.index;
         }
+        self.count_synced(input);
     }
 
     pub(super) fn replicate(&mut self, input: ReplicaInput, read: &dyn Fn(u64) -> Option<Blob>) {
@@ -233,15 +256,34 @@ impl Replica {
                 now >= follower.sent_at + RESEND_AFTER + input.slack
             } else {
                 follower.matched < last
-                    || follower.sent_sequence < leading.wanted_sequence
+                    || follower.sent_sequence.max(follower.confirmed_sequence) < leading.wanted_sequence
                     || follower.sent_commit < self.applied && now >= follower.sent_at + COMMIT_DELAY
             };
             let node = self.nodes[&id];
-            if !(is_due || follower.needs_probe) || !self.can_reach(id, node, input.reachable) {
+            if !self.can_reach(id, node, input.reachable) {
                 continue;
             }
 
-            let Some(append) = self.next_append(follower, leading.sequence + 1, is_spared, read) else {
+            let has_to_sync = follower.matched < last && !is_spared && !follower.must_copy;
+            if has_to_sync
+                && follower.asked_sequence.max(follower.acknowledged_sequence) < leading.urgent_sequence
+                && self.is_record_synced()
+            {
+                leading.sequence += 1;
+                follower.asked_sequence = leading.sequence;
+                let question = self.question_for_confirmation(id, leading.sequence);
+                self.output.send_now.push((node, question));
+            }
+
+            let is_due = is_due || follower.needs_probe;
+            let is_pipelined = !is_due && input.is_pipelined && has_to_sync && self.keeps_up(follower);
+            if !is_due && !is_pipelined {
+                continue;
+            }
+
+            let Some(append) =
+                self.next_append(follower, leading.sequence + 1, is_spared, is_pipelined, read)
+            else {
                 leading.unreadable = self.applied;
                 continue;
             };
@@ -250,6 +292,7 @@ impl Replica {
             follower.sent_sequence = append.sequence;
             if !append.entries.is_empty() {
                 follower.carrying_sequence = append.sequence;
+                follower.sent_through = append.previous.index + append.entries.len() as u64;
             }
             // A follower takes a commit only as far as the append goes.
             follower.sent_commit = append.commit.min(append.previous.index + append.entries.len() as u64);
@@ -257,15 +300,34 @@ impl Replica {
             follower.silent_since.get_or_insert(now);
             follower.needs_probe = false;
 
-            // A term that is not synced yet could be used again after a crash, with other entries.
-            let queue = if self.has_new_record {
-                &mut self.output.send_when_stored
-            } else {
-                &mut self.output.send_now
-            };
+            let queue = if self.is_record_synced() { &mut self.output.send_now } else { &mut self.answers };
             queue.push((node, Message { from: self.record.id, to: id, body: Body::Append(append) }));
         }
         self.leading = Some(leading);
+    }
+
+    /// Whether a follower that owes an answer can get the entries after those under way. If one of those is lost, its
+    /// answer to the last append says where to go on.
+    fn keeps_up(&self, follower: &Follower) -> bool {
+        let last = self.last().index;
+        let lag = last - follower.matched;
+        follower.previous == follower.matched
+            && (follower.matched..last).contains(&follower.sent_through)
+            && lag <= PIPELINED_ENTRIES_MAX
+            && self.bytes_of_last(lag) <= APPEND_BYTES
+    }
+
+    fn question_for_confirmation(&self, to: ReplicaId, sequence: u64) -> Message {
+        let append = Append {
+            term: self.term(),
+            sequence: sequence | ONLY_CONFIRMS,
+            previous: self.last(),
+            entries: Vec::new(),
+            commit: self.applied,
+            trim: self.trim,
+            must_copy: false,
+        };
+        Message { from: self.id(), to, body: Body::Append(append) }
     }
 
     fn next_append(
@@ -273,15 +335,22 @@ impl Replica {
         follower: &Follower,
         sequence: u64,
         is_spared: bool,
+        is_pipelined: bool,
         read: &dyn Fn(u64) -> Option<Blob>,
     ) -> Option<Append> {
         // The log may be trimmed beyond a follower that must copy, so its append begins at the end.
-        let index = if follower.must_copy { self.last().index } else { follower.previous };
+        let index = if follower.must_copy {
+            self.last().index
+        } else if is_pipelined {
+            follower.sent_through
+        } else {
+            follower.previous
+        };
         let previous = Position { term: self.raft.log().entries().get_term(index.into())?.get(), index };
 
         // A silent follower is only asked where it is. It may have the entries already, or read nothing at all.
         let is_silent = follower.acknowledged_sequence < follower.carrying_sequence;
-        let count = if is_silent || is_spared {
+        let count = if is_silent && !is_pipelined || is_spared {
             0
         } else {
             knobs::bound("entries of an append", APPEND_ENTRIES_MAX) + 1

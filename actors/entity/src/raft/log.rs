@@ -84,6 +84,11 @@ impl Replica {
         self.record.base.index + 1..=self.record.base.index + self.payloads.sizes.len() as u64
     }
 
+    /// The size of the last so many entries.
+    pub(super) fn bytes_of_last(&self, entries: u64) -> usize {
+        self.payloads.sizes.iter().rev().take(entries as usize).sum()
+    }
+
     /// All indexes that may be in the store.
     pub(crate) fn stored_indexes(&self) -> impl Iterator<Item = u64> {
         self.indexes().chain(self.output.entries.keys().copied())
@@ -100,6 +105,8 @@ impl Replica {
         let config = self.numbered(&self.record.config.clone());
         self.restart(Log::new(config, outlines));
         self.synced = self.last().index;
+        self.unsynced.iter_mut().for_each(|round| round.last = 0);
+        self.forget_applied_rounds();
     }
 
     pub(super) fn store(&mut self, index: u64, entry: Entry) {
@@ -132,6 +139,7 @@ impl Replica {
             self.output.entries.insert(index, None);
         }
         self.synced = self.synced.min(last);
+        self.unsynced.iter_mut().for_each(|round| round.last = round.last.min(last));
         self.config = self.named(self.raft.config());
         self.output.needs_sync = true;
     }
@@ -206,7 +214,15 @@ impl Replica {
         if let Some(leading) = &self.leading {
             needed_after = leading.matched_by_all().min(self.applied);
             let times = if leading.has_follower_catching_up(input) { CATCHING_UP_TIMES } else { 1 };
-            let mut excess = self.payloads.bytes.saturating_sub(input.log_bytes_max * times);
+
+            // A start reads the whole log. So it does not outgrow the rows, unless an archive or a copy needs it.
+            let is_only_for_absent = times == 1 && self.kept_after == u64::MAX;
+            let bytes_max = if is_only_for_absent {
+                input.log_bytes_max.min(self.copy_bytes)
+            } else {
+                input.log_bytes_max * times
+            };
+            let mut excess = self.payloads.bytes.saturating_sub(bytes_max);
             let is_excess = |bytes: &&usize| {
                 let before = excess;
                 excess = excess.saturating_sub(**bytes);
@@ -310,6 +326,7 @@ impl Replica {
 
         let rows = |(index, entry)| if let Entry::Rows(rows) = entry { Some((index, rows)) } else { None };
         self.payloads.cached.extend(again.into_iter().filter_map(rows));
+        self.forget_applied_rounds();
         self.record.generation = Some(generation);
         (self.record.applied, self.applied, self.applied_durably) = (base.index, base.index, base.index);
         self.save();
@@ -351,6 +368,7 @@ impl Replica {
         self.record.needs_copy = false;
         // The log of a torn copy can end before what was applied.
         self.applied = self.applied.min(self.last().index);
+        self.forget_applied_rounds();
         self.applied_durably = self.applied_durably.min(self.applied);
         self.record.applied = self.record.applied.min(self.applied);
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// A follower that lacks no more entries has caught up.
 const LAG_MAX: u64 = 8;
+const PIPELINED_LAG_MAX: u64 = 128;
 /// How long a leader stays before it makes way for the preferred node, and before it does so because it has to.
 const BALANCE_AFTER: Duration = Duration::from_secs(3);
 const LEAVE_AFTER: Duration = Duration::from_millis(200);
@@ -39,8 +40,9 @@ impl Replica {
 
     fn has_caught_up(&self, id: ReplicaId, node: NodeId, input: ReplicaInput) -> bool {
         let matched = self.follower(id).map_or(0, |follower| follower.matched);
+        let lag_max = if input.is_pipelined { PIPELINED_LAG_MAX } else { LAG_MAX };
         // In a short log, a follower that has acknowledged nothing would also be within the lag.
-        matched > 0 && matched + LAG_MAX >= self.last().index && self.answers(id, node, input)
+        matched > 0 && matched + lag_max >= self.last().index && self.answers(id, node, input)
     }
 
     pub(super) fn note_accepted(&mut self, id: ReplicaId, node: NodeId) {

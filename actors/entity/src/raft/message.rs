@@ -12,6 +12,10 @@ pub(crate) type ReplicaId = u64;
 /// No term, index or sequence number gets this far, so adding to one cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
+/// In the sequence number of an append without entries, it asks only whether the follower still has this term. Nodes of
+/// 0.2.0 repeat it like any number, and answer after their sync.
+pub(super) const ONLY_CONFIRMS: u64 = 1 << 63;
+
 /// Replicas, each with its node.
 pub(crate) type Members = BTreeMap<ReplicaId, NodeId>;
 

@@ -147,3 +147,14 @@ fn a_log_is_stored_again_from_memory() {
     group.settle();
     assert_eq!(group.copies, 0);
 }
+
+#[test]
+#[cfg(feature = "mutants")]
+fn promises_before_their_sync_are_found() {
+    use crate::mutant::{Mutant, plant};
+
+    for mutant in [Mutant::AcknowledgeBeforeSync, Mutant::VoteBeforeSync, Mutant::CountLaterEntriesAsSynced] {
+        plant(Some(mutant));
+        assert!(std::panic::catch_unwind(random_faults_lose_nothing).is_err(), "{mutant:?} is not found");
+    }
+}

@@ -30,6 +30,21 @@ struct Disk {
 }
 
 impl Disk {
+    /// What a message promises must be synced, unless a later term has replaced it.
+    fn assert_backs(&self, message: &Message) {
+        let record = self.record.clone().unwrap_or_default();
+        let last = self.entries.keys().next_back().copied().unwrap_or(0).max(record.base.index);
+        let is_backed = match &message.body {
+            Body::Vote { term, is_granted: true } => {
+                record.term > *term || (record.term, record.voted_for) == (*term, Some(message.to))
+            }
+            Body::Acknowledge(it) => record.term > it.term || it.last.index <= last || it.last.term < it.term,
+            Body::Append(it) => record.term >= it.term,
+            _ => true,
+        };
+        assert!(is_backed, "{message:?} has left before its sync");
+    }
+
     fn read(&self, index: u64) -> Option<Blob> {
         if let Some(Entry::Rows(rows)) = self.entries.get(&index) { Some(rows.clone()) } else { None }
     }
@@ -49,6 +64,10 @@ pub(super) struct Member {
     pub(super) has_damaged_rows: bool,
     disk: Disk,
     synced: Disk,
+    /// The syncs under way, each with its number and what it makes durable.
+    syncing: VecDeque<(u64, Disk)>,
+    /// Its syncs end only when a step says so.
+    pub(super) is_disk_slow: bool,
     /// Each with the term of its leadership.
     waiting: Vec<(u64, Ticket, Waiting)>,
 }
@@ -137,6 +156,7 @@ impl Group {
             fitness: member.fitness,
             may_tell_fitness: true,
             log_bytes_max: LOG_BYTES_MAX,
+            is_pipelined: member.is_disk_slow,
         };
         Some(step(member.replica.as_mut()?, input, &mut member.disk))
     }
@@ -144,6 +164,9 @@ impl Group {
     fn send(&mut self, from: usize, messages: Vec<(NodeId, Message)>) {
         for (to, message) in messages {
             self.messages += 1;
+            if self.is_honest {
+                self.members[from].synced.assert_backs(&message);
+            }
             self.in_flight.push_back((from, usize::from(to.0[0]) % NODES, codec::encode(&message).unwrap()));
         }
     }
@@ -184,6 +207,7 @@ impl Group {
     /// With `loses_power`, the node only sends what may leave before the round is stored.
     fn round(&mut self, at: usize, loses_power: bool) {
         let output = self.with(at, |replica, input, disk| {
+            replica.count_synced(input);
             while let Some(rows) = replica.take_committed() {
                 disk.rows.insert(replica.applied, codec::decode(&rows).unwrap_or(0));
             }
@@ -193,6 +217,9 @@ impl Group {
         });
         let Some(output) = output else { return };
         self.send(at, output.send_now);
+        let sync = output.needs_sync.then(|| self.next_serial());
+        let answers = self.with(at, |replica, _, _| replica.submitted(sync));
+        self.send(at, answers.unwrap());
         if loses_power {
             return self.lose_power(at);
         }
@@ -205,11 +232,8 @@ impl Group {
                 None => member.disk.entries.remove(&index),
             };
         }
-        if output.needs_sync {
-            member.synced = member.disk.clone();
-        }
-        self.with(at, |replica, _, _| replica.stored(output.needs_sync));
-        self.send(at, output.send_when_stored);
+        member.syncing.extend(sync.map(|sync| (sync, member.disk.clone())));
+        while !self.members[at].is_disk_slow && self.end_sync(at) {}
 
         if self.is_honest {
             self.check(at);
@@ -218,6 +242,15 @@ impl Group {
         if output.wants_copy || self.members[at].has_damaged_rows {
             self.copy(at);
         }
+    }
+
+    /// Ends the oldest sync of a node. Returns false if it has none.
+    fn end_sync(&mut self, at: usize) -> bool {
+        let Some((sync, disk)) = self.members[at].syncing.pop_front() else { return false };
+        self.members[at].synced = disk;
+        let answers = self.with(at, |replica, _, _| replica.synced(sync));
+        self.send(at, answers.unwrap());
+        true
     }
 
     fn check(&mut self, at: usize) {
@@ -287,6 +320,7 @@ impl Group {
         let member = &mut self.members[at];
         member.disk = member.synced.clone();
         member.waiting.clear();
+        member.syncing.clear();
 
         let Disk { record, entries, .. } = member.disk.clone();
         let stored =
@@ -339,7 +373,12 @@ impl Group {
 
     pub(super) fn read(&mut self, at: usize) {
         let before = self.acknowledged.clone();
-        self.call(at, |replica| (replica.confirm(), Waiting::Read(before)));
+        self.call(at, |replica| {
+            (
+                if before.len().is_multiple_of(2) { replica.confirm() } else { replica.confirm_at_once() },
+                Waiting::Read(before),
+            )
+        });
     }
 
     /// Lets time pass, with a network that loses nothing between the nodes that are connected.
@@ -350,6 +389,8 @@ impl Group {
                 self.deliver(0);
             }
             (0..NODES).for_each(|at| self.round(at, false));
+            // Slow disks take turns.
+            self.end_sync((self.now.as_millis() / STEP.as_millis()) as usize % NODES);
         }
     }
 
@@ -358,7 +399,9 @@ impl Group {
         for [kind, detail] in choices.as_chunks().0.iter().map(|pair| pair.map(usize::from)) {
             let (at, place) = (detail % NODES, detail % self.in_flight.len().max(1));
             match kind % 64 {
-                0..16 => self.deliver(place).into_iter().for_each(|to| self.round(to, false)),
+                0..2 => self.members[at].is_disk_slow ^= true,
+                2..5 => _ = self.end_sync(at),
+                5..16 => self.deliver(place).into_iter().for_each(|to| self.round(to, false)),
                 16..26 => self.pass(1 + detail % 8),
                 26..38 => (0..NODES).for_each(|at| self.write(at)),
                 38..42 => (0..NODES).for_each(|at| self.read(at)),
@@ -403,6 +446,7 @@ impl Group {
     pub(crate) fn settle(&mut self) {
         for at in 0..NODES {
             self.members[at].fitness = Fitness::Fit;
+            self.members[at].is_disk_slow = false;
             self.reconnect(at);
         }
         let is_settled = (0..SETTLE_STEPS_MAX).any(|_| {

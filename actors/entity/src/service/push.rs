@@ -4,8 +4,6 @@
 use crate::call::client::Key;
 use crate::call::following::{Event, Follower};
 use crate::error::EntityError;
-use crate::service::socket::message::Incoming;
-use crate::service::socket::transport::{self, Transport};
 use actix_http::ws::{CloseCode, CloseReason, OpCode};
 use actix_web::http::header::UPGRADE;
 use actix_web::web::Data;
@@ -13,6 +11,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
+use ringwork_http::front::websocket::{self, Incoming, Transport};
 use ringwork_http::front::{AppState, Problem, access, event_stream};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -117,7 +116,7 @@ async fn open_socket(state: &Data<AppState>, request: &HttpRequest, follower: Fo
         transport.close(reason).await;
     };
     // Clients only send pings and the end, so their messages need no room for a body.
-    transport::upgrade(request, 0, state.core.spawner.clone(), |transport| Box::pin(serve(transport))).await
+    websocket::upgrade(request, 0, state.core.spawner.clone(), |transport| Box::pin(serve(transport))).await
 }
 
 pub(crate) async fn follow(
@@ -137,7 +136,7 @@ pub(crate) async fn follow(
     if request.headers().contains_key(UPGRADE) {
         // Browsers let any page open a socket.
         input::same_origin(&request)?;
-        transport::verify_handshake(&request)?;
+        websocket::verify_handshake(&request)?;
         return Err(Box::pin(open_socket(&state, &request, follower.await?)).await);
     }
 

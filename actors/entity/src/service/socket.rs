@@ -1,16 +1,12 @@
 //! The routes for pages: one WebSocket for calls, events and watches, its client, and how to log in.
 //! docs/browsers.md has the protocol.
 //!
-//! Reading order: `message` (what clients send), `transport` with `broadcast` and `window`, `operation` (one call or
-//! subscription), `replies`, `session`.
+//! Reading order: `message` (what clients send), `operation` (one call or subscription), `replies`, `session`.
 
-mod broadcast;
 pub(crate) mod message;
 mod operation;
 mod replies;
 mod session;
-pub(super) mod transport;
-mod window;
 
 use crate::service::catalog::OpenEntity;
 use crate::service::{admin, typescript};
@@ -20,7 +16,7 @@ use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_http::front::guest::Peer;
 use ringwork_http::front::input::{self, Query};
-use ringwork_http::front::{AppState, Problem, only_get};
+use ringwork_http::front::{AppState, Problem, only_get, websocket};
 use ringwork_http::visitors::Options;
 use ringwork_http::visitors::routes::Audience;
 use ringwork_server::modules::Module;
@@ -72,7 +68,7 @@ async fn login(state: Data<AppState>) -> Result<HttpResponse, Problem> {
 
 async fn open(state: Data<AppState>, request: HttpRequest) -> Result<HttpResponse, Problem> {
     Query::parse_only(&request, &[])?;
-    transport::verify_handshake(&request)?;
+    websocket::verify_handshake(&request)?;
 
     // Browsers let any page open a socket, which would reach public methods behind a firewall.
     let origin = input::header(&request, "origin")?.unwrap_or_default();
@@ -83,7 +79,7 @@ async fn open(state: Data<AppState>, request: HttpRequest) -> Result<HttpRespons
     let peer = Peer::of(&state, &request);
     let local = admin::consensus(&state)?.local.clone();
     let upgraded =
-        transport::upgrade(&request, state.body_bytes_max, state.core.spawner.clone(), move |transport| {
+        websocket::upgrade(&request, state.body_bytes_max, state.core.spawner.clone(), move |transport| {
             Box::pin(Session::new(state, &local, peer, &transport).run(Box::new(transport)))
         });
     Err(upgraded.await)

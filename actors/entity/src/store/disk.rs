@@ -79,6 +79,11 @@ impl Table {
         Self { open: OpenTree { slot: self.open.slot, tree: self.open.tree.snapshot() }, ..self.clone() }
     }
 
+    /// The number of rows, and their size on disk.
+    pub(crate) fn estimate(&self) -> (u64, u64) {
+        self.open.tree.estimate()
+    }
+
     pub(crate) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Relaxed)
     }

@@ -3,6 +3,7 @@
 
 use super::connection::Exchange;
 use super::guest::{self, Guest};
+use super::plain::PlainRequest;
 use super::{AppState, Problem};
 use crate::security::permission::Needed;
 use crate::security::{AccessRequest, Decision, Denied, Login, Security};
@@ -13,7 +14,7 @@ use ringwork_cluster::context::metadata::catch_up;
 use ringwork_core::cluster::membership::Status;
 use ringwork_net::certificates::Role;
 use ringwork_net::revocation::Shown;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -157,6 +158,39 @@ pub(super) async fn check(
         return Err(Problem::unconfirmed());
     }
     Ok(())
+}
+
+/// [`check`] for a plain request, on a node whose metadata is confirmed. It sets the request's user. With false,
+/// nothing has been counted, and `check` decides: about refusals, guests, certificates and new passwords.
+pub(super) fn admit_plain(
+    state: &AppState,
+    exchange: &Exchange,
+    peer: Option<SocketAddr>,
+    request: &mut PlainRequest<'_>,
+) -> bool {
+    let security = &state.security;
+    let mut logins = request.headers.get_all("authorization");
+    let Some(login) = logins.next() else { return is_open(state) };
+
+    let may_be_for_guests = security.visitors().is_some_and(|visitors| {
+        visitors.token_in(login).is_some() || visitors.routes.may_be_of_author(request.path)
+    });
+    if !security.is_required() || logins.next().is_some() || may_be_for_guests {
+        return false;
+    }
+
+    let forwarded = Vec::from_iter(request.headers.get_all("x-forwarded-for"));
+    let client = exchange.client();
+    security.follow(&state.core.metadata);
+    request.user = security.granted_at_once(&AccessRequest {
+        method: request.method.clone(),
+        path: request.path.to_owned(),
+        authorization: Some(login.to_vec()),
+        from: peer.map(|peer| security.client_behind(peer.ip(), &forwarded)),
+        is_private: client.is_encrypted.get() || client.is_local,
+        certificate: None,
+    });
+    request.user.is_some()
 }
 
 /// Members report their metadata a moment after an exchange.

@@ -25,6 +25,7 @@ use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::time::Moment;
 use ringwork_platform::trace;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -285,7 +286,7 @@ fn log_answer(id: RequestId, method: &Method, path: &str, status: StatusCode, ou
     }
 }
 
-/// What [`admit`] does for a plain request. Logins and refusals are left to it.
+/// What [`admit`] does for a plain request. Refusals are left to it.
 pub(super) struct PlainAdmission<'a> {
     state: &'a AppState,
     begun: Moment,
@@ -295,10 +296,19 @@ pub(super) struct PlainAdmission<'a> {
 
 impl<'a> PlainAdmission<'a> {
     pub(super) fn is_possible(state: &AppState, exchange: &Exchange) -> bool {
-        access::is_open(state) && !trace::is_on() && !shows_old_certificate(state, exchange)
+        state.core.metadata.is_confirmed() && !trace::is_on() && !shows_old_certificate(state, exchange)
     }
 
-    pub(super) fn of(state: &'a AppState, request: &PlainRequest<'_>) -> Option<Self> {
+    pub(super) fn of(
+        state: &'a AppState,
+        exchange: &Exchange,
+        peer: Option<SocketAddr>,
+        request: &mut PlainRequest<'_>,
+    ) -> Option<Self> {
+        if !access::admit_plain(state, exchange, peer, request) {
+            return None;
+        }
+
         let _permit = state.door.enter()?;
         let serves = !state.core.is_stopping() && state.ready.load(Ordering::Relaxed);
         let may_log_in = request.query.contains(event_stream::TOKEN_PARAMETER);

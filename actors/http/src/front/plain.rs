@@ -1,9 +1,10 @@
 //! The most frequent requests of built-in modules, answered without the router and the types of the HTTP library. For
 //! a small read these cost more than the read itself.
 //!
-//! A request is *plain* if it has arrived whole and alone, and needs no login and no CORS. A module may decline any,
-//! which then takes the usual route. So both ways must give the same answer.
+//! A request is *plain* if it has arrived whole and alone, needs no CORS, and its login is granted at once. A module
+//! may decline any, which then takes the usual route. So both ways must give the same answer.
 
+use crate::security::Login;
 use actix_http::ServiceConfig;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
@@ -36,6 +37,8 @@ pub struct PlainRequest<'a> {
     pub query: &'a str,
     pub headers: Headers<'a>,
     pub body: &'a [u8],
+    /// Who has logged in. The permission of the path has been checked.
+    pub user: Option<Login>,
 }
 
 /// The headers of any request.

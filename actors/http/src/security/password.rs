@@ -5,7 +5,7 @@ use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, Salt
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hashed};
-use std::fmt::Write as _;
+
 use std::time::Duration;
 
 /// The prefix that lets people and secret scanners recognise a token.
@@ -73,8 +73,7 @@ pub(super) fn digest(bytes: &[u8]) -> [u8; 32] {
 
 /// The form in which a token is kept.
 pub fn token_hash(token: &str) -> String {
-    digest(token.as_bytes()).iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    // This runs for each request, and formatting the bytes would take longer than the hash.
+    let digits = digest(token.as_bytes()).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }

@@ -22,8 +22,15 @@ impl Proxies {
 
     /// The last address on a request's way that is not a trusted proxy. A client can invent those before it.
     pub(super) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-        let lines = headers.get_all(X_FORWARDED_FOR).rev();
-        let mut hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).map(|hop| {
+        self.client_behind(peer, headers.get_all(X_FORWARDED_FOR).map(|line| line.as_bytes()))
+    }
+
+    pub(super) fn client_behind<'a>(
+        &self,
+        peer: IpAddr,
+        lines: impl DoubleEndedIterator<Item = &'a [u8]>,
+    ) -> IpAddr {
+        let mut hops = lines.rev().flat_map(|line| line.rsplit(|byte| *byte == b',')).map(|hop| {
             let hop = std::str::from_utf8(hop).ok()?.trim();
             hop.trim_matches(['[', ']'])
                 .parse()

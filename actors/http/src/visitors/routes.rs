@@ -72,7 +72,11 @@ impl OpenRoutes {
             self.of_author.iter().any(|(_, route, _)| route.pattern() == pattern.as_deref())
         };
         // The first test only saves most requests the search for their route.
-        self.of_author.iter().any(|(_, route, _)| route.is_match(path)) && is_routed_to_author()
+        self.may_be_of_author(path) && is_routed_to_author()
+    }
+
+    pub(crate) fn may_be_of_author(&self, path: &str) -> bool {
+        self.of_author.iter().any(|(_, route, _)| route.is_match(path))
     }
 
     /// The router names the pattern, so an open one cannot open another route that matches the same path.

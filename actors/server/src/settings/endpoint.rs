@@ -13,7 +13,7 @@ pub(super) fn is_endpoint(text: &str) -> bool {
     digits && port.parse::<u16>().is_ok_and(|port| port > 0) && is_host(host)
 }
 
-/// Whether the text is a web origin: scheme, host and optional port. Apps and browser extensions have their own schemes.
+/// Whether the text is a web origin: scheme, host and optional port. Apps and extensions have their own schemes.
 pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, authority)) = text.split_once("://") else { return false };
     let has_port = !authority.ends_with(']') && authority.contains(':');

@@ -6,9 +6,11 @@ use super::{Continue, HeldMessage, Opened, RunningVnode, TurnFailure, TurnOutput
 use crate::partition::messages::{ReplyTo, Request};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::VnodeMaster;
-use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
+use actix::fut::wrap_future;
+use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler};
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::Vnode;
+use ringwork_platform::background::Slice;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Postbox, Posted};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -111,10 +113,15 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     fn run_later(ctx: &mut Context<Self>, delay: std::time::Duration, command: V::Command) {
-        ctx.run_later(delay, move |actor, ctx| {
+        let due = tokio::time::sleep(delay);
+        let turn = async {
+            due.await;
+            Slice::in_turn().await
+        };
+        ctx.spawn(wrap_future(turn).map(move |_slice, actor: &mut Self, ctx| {
             actor.running().later_commands -= 1;
             actor.receive(HeldMessage::Own(command), ctx);
-        });
+        }));
     }
 
     pub(super) fn receive(&self, message: HeldMessage<V>, ctx: &mut Context<Self>) {
@@ -142,7 +149,14 @@ impl<V: Vnode> Handler<Posted<Continue<V>>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<Continue<V>>, ctx: &mut Self::Context) {
-        self.receive(HeldMessage::Continue(posted.message), ctx);
+        if !posted.message.reply.is_background {
+            return self.receive(HeldMessage::Continue(posted.message), ctx);
+        }
+
+        let next = HeldMessage::Continue(posted.message);
+        ctx.spawn(
+            wrap_future(Slice::in_turn()).map(|_slice, actor: &mut Self, ctx| actor.receive(next, ctx)),
+        );
     }
 }
 

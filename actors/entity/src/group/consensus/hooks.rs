@@ -427,7 +427,7 @@ impl Consensus {
         let node = &self.local.node;
         let mut writes = creation_writes(&*node.store, logs, creation)?;
         writes.extend(disk_writes(&*node.store, Some(logs), self.local.disk())?);
-        self.local.submit(logs, writes, true, || {})?;
+        self.local.submit(logs, writes, || {}, Some(Box::new(|| {})))?;
         node.storage.barrier(true).await?;
         Ok(true)
     }

@@ -414,6 +414,7 @@ impl Leader {
             }
             (Identity::Timer(job), _) => self.end_job(call.address, *job, Attempted::Alone(Ok(None))),
             (_, answer @ Err(Fault::Busy | Fault::Error(EntityError::Refused(_)))) => reply.send(answer),
+            (Identity::Read, answer @ Ok(_)) => self.pending.reply_to_read(&call.address, reply, answer),
             (_, answer) => self.pending.reply(reply, answer),
         }
     }

@@ -32,8 +32,7 @@ const RUNNING_MAX: usize = 256;
 /// The rows of an index that are read at a time, and those that a cursor passes in one round.
 const PAGE_ROWS: usize = 16;
 const ROUND_ROWS_MAX: usize = 512;
-/// The methods of timers run within a round. After this time, the rest waits for the next one.
-const ROUND_WITHIN: Duration = Duration::from_millis(50);
+
 /// A deletion removes the timers of its key in one entry.
 const DELETED_TIMERS_MAX: usize = 10_000;
 const FAILED_BEAT_PAUSE_MS: u64 = 1000;
@@ -295,7 +294,7 @@ impl Leader {
         Ok(())
     }
 
-    pub(super) fn start_jobs(&mut self) -> Result<(), EntityError> {
+    pub(super) fn start_jobs(&mut self, until: Moment) -> Result<(), EntityError> {
         for (address, job, result) in std::mem::take(&mut self.jobs.held) {
             self.end_job(address, job, result);
         }
@@ -307,7 +306,6 @@ impl Leader {
             return Ok(());
         }
 
-        let until = self.now() + ROUND_WITHIN;
         self.jobs.is_later_first ^= true;
         let kinds = if self.jobs.is_later_first { [DUE, rows::AT_ONCE] } else { [rows::AT_ONCE, DUE] };
         self.resume_skipped(until);
@@ -322,10 +320,11 @@ impl Leader {
 
         let range = rows::between(cursor.row.clone().max(join(&[&[kind]])), join(&[&[kind + 1]]));
         cursor.due_ms = now_ms + RESCAN_AFTER_MS;
+        let rows_max = if kind == DUE && self.now() > until { 1 } else { ROUND_ROWS_MAX };
         let (mut found, mut next_ms) = (Vec::new(), u64::MAX);
         self.pending.stored.scan(&range, |index, _| {
             let due_ms = due(index).map_or(0, |(due_ms, _)| due_ms);
-            if due_ms > now_ms || found.len() == ROUND_ROWS_MAX {
+            if due_ms > now_ms || found.len() == rows_max {
                 next_ms = due_ms;
             } else {
                 found.push(Bytes::copy_from_slice(index));
@@ -334,7 +333,7 @@ impl Leader {
         })?;
 
         for (number, index) in found.into_iter().enumerate() {
-            if self.jobs.shares.is_full() || number > 0 && self.now() > until {
+            if self.jobs.shares.is_full() || number > 0 && kind == DUE && self.now() > until {
                 next_ms = 0;
                 break;
             }
@@ -359,11 +358,11 @@ impl Leader {
         let mut ready = Vec::from_iter(ready.map(|(of, it)| (it.first.slice(1..), *of)));
         ready.sort_unstable();
 
-        for (_, (account, kind)) in ready {
+        for (number, (_, (account, kind))) in ready.into_iter().enumerate() {
             if self.jobs.shares.is_full() {
                 return;
             }
-            if self.now() > until {
+            if number > 0 && kind == DUE && self.now() > until {
                 return (self.jobs.may_resume, self.jobs.has_more) = (true, true);
             }
             if let Err(error) = self.resume(account, kind, until) {
@@ -391,7 +390,7 @@ impl Leader {
                     return Ok(());
                 }
                 first = join(&[index, &[0]]);
-                if self.now() > until {
+                if kind == DUE && self.now() > until {
                     break 'round;
                 }
             }

@@ -7,9 +7,10 @@ use super::expiring::Expiring;
 use crate::call::caller::Caller;
 use crate::call::protocol::{Answer, Read, ReplyTo};
 use crate::group::scan::SharedScan;
+use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, Ticket};
 use crate::store::disk::{Table, parse};
-use crate::store::rows::{Address, CUT, ELEMENT, is_backed_up};
+use crate::store::rows::{Address, CLOSED, CUT, ELEMENT, RESTORE, STANDBY, is_backed_up};
 use crate::store::view::{Changes, View};
 use bytes::Bytes;
 use ringwork_core::knobs;
@@ -25,6 +26,9 @@ const ENTRY_BYTES: usize = 256 * 1024;
 /// Beyond these, a group refuses calls.
 const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 const WAITING_MAX: usize = 4096;
+
+/// So many entries are proposed before the first one is committed, if syncs are slow.
+const PIPELINED_MAX: usize = 16;
 
 /// The content of an entry.
 pub(crate) type EntryRows = Vec<(Blob, Option<Blob>)>;
@@ -66,20 +70,31 @@ pub(super) struct Pending {
     pub(super) elements: Rc<View>,
     pub(super) expiring: Expiring,
     batches: VecDeque<Batch>,
+    /// Replies that depend on none of the batches, and wait only for the confirmation of the leadership.
+    reads: VecDeque<Batch>,
+    is_pipelined: bool,
 }
 
 impl Pending {
     pub(super) fn new(stored: Table) -> Self {
         let elements = Rc::new(View::new(stored.clone()));
-        Self { cuts: None, stored, elements, expiring: Expiring::default(), batches: VecDeque::new() }
+        Self {
+            cuts: None,
+            stored,
+            elements,
+            expiring: Expiring::default(),
+            batches: VecDeque::new(),
+            reads: VecDeque::new(),
+            is_pipelined: false,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty()
+        self.batches.is_empty() && self.reads.is_empty()
     }
 
     pub(super) fn is_full(&self) -> bool {
-        let sum = |of: fn(&Batch) -> usize| self.batches.iter().map(of).sum::<usize>();
+        let sum = |of: fn(&Batch) -> usize| self.batches.iter().chain(&self.reads).map(of).sum::<usize>();
         sum(|batch| batch.bytes + batch.reply_bytes) >= WAITING_BYTES_MAX
             || sum(|batch| batch.replies.len() + batch.deferred.len()) >= WAITING_MAX
     }
@@ -164,6 +179,23 @@ impl Pending {
         batch.replies.push((reply, answer));
     }
 
+    /// Like [`Self::reply`], for a read of one key. It does not wait for the writes of other keys.
+    pub(super) fn reply_to_read(&mut self, address: &Address, reply: ReplyTo, answer: Answer) {
+        // Each change of a collection also writes the state of its key.
+        let depends_on_writes = || {
+            let rows = [&address.state()[..], &address.newest_event(), &[RESTORE], STANDBY, CLOSED];
+            rows.iter().any(|row| self.unstored(row).is_some()) && !planted(Mutant::ReadPastOwnWrites)
+        };
+        if !self.is_pipelined || depends_on_writes() {
+            return self.reply(reply, answer);
+        }
+
+        let mut batch = self.reads.pop_back_if(|last| last.ticket.is_none()).unwrap_or_default();
+        batch.reply_bytes += answer.as_ref().map_or(0, |reply| reply.len());
+        batch.replies.push((reply, answer));
+        self.reads.push_back(batch);
+    }
+
     /// Like [`Self::reply`], and waits until the rows are in the store.
     pub(super) fn defer(&mut self, deferred: Deferred) {
         self.open(usize::MAX).deferred.push(deferred);
@@ -177,7 +209,18 @@ impl Pending {
     }
 
     /// Replies to what is committed, and proposes the next batch.
-    pub(super) fn advance(&mut self, replica: &mut Replica) -> Result<(), WireError> {
+    pub(super) fn advance(&mut self, replica: &mut Replica, is_pipelined: bool) -> Result<(), WireError> {
+        self.is_pipelined = is_pipelined;
+        let mut is_confirmed = |batch: &mut Batch| {
+            let ticket = *batch.ticket.get_or_insert_with(|| replica.confirm_at_once());
+            replica.has_reached(ticket)
+        };
+        while let Some(batch) = self.reads.pop_front_if(&mut is_confirmed) {
+            batch.replies.into_iter().for_each(|(reply, answer)| reply.send(answer));
+        }
+
+        let mut uncommitted = 0;
+        let mut uncommitted_bytes = 0;
         for batch in &mut self.batches {
             let ticket = match batch.ticket {
                 Some(ticket) => ticket,
@@ -191,7 +234,12 @@ impl Pending {
                 }
             };
             batch.ticket = Some(ticket);
-            if !replica.has_reached(ticket) {
+            if uncommitted > 0 || !replica.has_reached(ticket) {
+                uncommitted += 1;
+                uncommitted_bytes += batch.bytes;
+                if is_pipelined && uncommitted < PIPELINED_MAX && uncommitted_bytes < ENTRY_BYTES / 4 {
+                    continue;
+                }
                 break;
             }
 
@@ -203,7 +251,7 @@ impl Pending {
 
     /// Whether [`Self::advance`] would propose something.
     pub(super) fn can_propose(&self) -> bool {
-        self.batches.front().is_some_and(|batch| batch.ticket.is_none())
+        self.batches.front().into_iter().chain(self.reads.front()).any(|batch| batch.ticket.is_none())
     }
 
     /// To be called when the round has been stored.

@@ -31,7 +31,7 @@ pub(super) struct Receipts {
     /// The last removed row of each kind. A call or message with an older id does not run: it may be a repeat.
     horizons: BTreeMap<u8, Bytes>,
     since: Moment,
-    sweep_at: Moment,
+    pub(super) sweep_at: Moment,
 }
 
 impl Receipts {

@@ -12,7 +12,10 @@ use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::module::store::Write;
 use ringwork_core::wire::{WireError, codec};
 use ringwork_net::{Channel, families};
+use ringwork_platform::background;
 use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
+use ringwork_store::WhenSynced;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,6 +26,14 @@ const FRAME_BYTES: usize = 512 * 1024;
 /// An answer of another node needs a few rounds, which probably take as long there as here.
 const SLACK_ROUNDS: u32 = 4;
 const SLACK_MAX: Duration = Duration::from_secs(3);
+
+/// Beyond these, no round begins. A leader whose disk hangs then falls silent, and the others elect a new one.
+const UNSYNCED_ROUNDS_MAX: usize = 1024;
+const UNSYNCED_FOR_MAX: Duration = Duration::from_millis(300);
+
+/// So much log is kept for an absent follower even if the group has fewer rows.
+const COPY_BYTES_MIN: u64 = 1024 * 1024;
+const COPIED_ROW_BYTES: u64 = 64;
 
 #[derive(Default)]
 struct Outbox(BTreeMap<NodeId, Vec<(GroupId, Message)>>);
@@ -39,22 +50,32 @@ impl Outbox {
 pub(super) struct Round {
     pub(super) writes: Vec<Write>,
     pub(super) needs_sync: bool,
-    /// What follows when the round is stored.
+    /// What follows when the round and all earlier ones are synced.
     pub(super) dropped: Vec<(GroupId, Generation)>,
     pub(super) replies: Vec<ReplyTo>,
-    send_when_stored: Outbox,
+    gone: Outbox,
     send_now: Outbox,
     groups: BTreeSet<GroupId>,
     /// The groups that have applied the entry of a comparison last, with its id.
     comparisons: Vec<(GroupId, u64)>,
 }
 
+/// What waits for one sync.
+#[derive(Default)]
+pub(super) struct Syncing {
+    number: u64,
+    since: Moment,
+    groups: BTreeSet<GroupId>,
+    dropped: Vec<(GroupId, Generation)>,
+    replies: Vec<ReplyTo>,
+    gone: Vec<Outbox>,
+}
+
 impl Round {
     fn answer_gone(&mut self, node: NodeId, group: GroupId, message: &Message) {
         // An invitation is for no replica, and two nodes could send `Gone` to each other forever.
         if !matches!(message.body, Body::Invite | Body::Gone) {
-            self.send_when_stored
-                .add(group, [(node, Message { from: message.to, to: message.from, body: Body::Gone })]);
+            self.gone.add(group, [(node, Message { from: message.to, to: message.from, body: Body::Gone })]);
         }
     }
 }
@@ -69,7 +90,26 @@ fn bytes_of(message: &Message) -> usize {
     append.entries.iter().map(|entry| if let Entry::Rows(rows) = entry { rows.len() } else { 0 }).sum()
 }
 
+impl Group {
+    fn estimate_copy(&mut self) {
+        if let Group { replica: Some(replica), rows: Some(table), leader: Some(_), .. } = self {
+            let (rows, compressed_bytes) = table.estimate();
+            replica.copy_bytes =
+                (2 * compressed_bytes + rows * COPIED_ROW_BYTES).max(COPY_BYTES_MIN) as usize;
+        }
+    }
+}
+
 impl GroupWorker {
+    pub(super) fn may_begin_round(&self) -> bool {
+        let may_pass = |oldest: &Syncing| {
+            self.round_input.is_pipelined
+                && self.syncing.len() < UNSYNCED_ROUNDS_MAX
+                && self.round_input.now < oldest.since + UNSYNCED_FOR_MAX
+        };
+        self.storing.is_none() && self.syncing.front().is_none_or(may_pass)
+    }
+
     /// Returns the time within which the next tick is needed.
     pub(super) fn begin_round(&mut self) -> Result<Duration, WireError> {
         debug_assert!(self.storing.is_none(), "one round at a time");
@@ -90,29 +130,45 @@ impl GroupWorker {
         }
         if is_tick {
             self.due.extend(self.groups.keys());
+            self.groups.values_mut().for_each(Group::estimate_copy);
         }
 
         let mut next_tick = IDLE_TICK;
         let due = std::mem::take(&mut self.due);
-        for &group in &due {
+        let mut unserved = None;
+        for &group in due.range(self.first_group..).chain(due.range(..self.first_group)) {
             next_tick = next_tick.min(self.advance(group, logs, &mut round)?);
+            unserved = unserved.or(background::was_used_up().then_some(group + 1));
         }
+        self.first_group = unserved.unwrap_or(self.first_group);
         if is_tick {
             self.round_input.slack = self.round_input.slack * 15 / 16;
             self.ask_for_members();
             self.publish_summary();
         }
 
+        self.last_sync += u64::from(round.needs_sync);
+        let sync = round.needs_sync.then_some(self.last_sync);
+        for id in &due {
+            if let Some(Group { replica: Some(replica), .. }) = self.groups.get_mut(id) {
+                round.send_now.add(*id, replica.submitted(sync));
+            }
+        }
+
         // Send before the write, so that the followers store the entries while this node does.
         self.send(std::mem::take(&mut round.send_now));
         let writes = std::mem::take(&mut round.writes);
-        let sync = round.needs_sync && !planted(Mutant::SkipSync);
+        let when_synced = sync.filter(|_| !planted(Mutant::SkipSync)).map(|number| -> WhenSynced {
+            let postbox = self.postbox.clone();
+            Box::new(move || postbox.post_control(Event::Synced(number)))
+        });
+
         self.storing = Some(Round { groups: due, ..round });
-        if writes.is_empty() {
+        if writes.is_empty() && when_synced.is_none() {
             self.end_round();
         } else {
             let postbox = self.postbox.clone();
-            local.submit(logs, writes, sync, move || postbox.post_control(Event::RoundStored))?;
+            local.submit(logs, writes, move || postbox.post_control(Event::RoundStored), when_synced)?;
         }
         Ok(next_tick)
     }
@@ -166,6 +222,8 @@ impl GroupWorker {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(IDLE_TICK) };
         let Some(replica) = &mut group.replica else { return Ok(IDLE_TICK) };
         let input = self.round_input.of(&group.intended, group.rows.as_ref());
+
+        replica.count_synced(input);
 
         if let Some(table) = &group.rows {
             while let Some(entry) = replica.take_committed() {
@@ -226,7 +284,6 @@ impl GroupWorker {
         logs.add_writes(id, &mut output, &mut round.writes)?;
         round.needs_sync |= output.needs_sync;
         round.send_now.add(id, output.send_now);
-        round.send_when_stored.add(id, output.send_when_stored);
 
         if output.wants_copy || wants_rows {
             self.copy(id);
@@ -234,18 +291,57 @@ impl GroupWorker {
         Ok(next_tick)
     }
 
+    fn note_delay(&mut self, since: Moment) {
+        let took = self.local.node.clock.moment().saturating_sub(since);
+        self.round_input.slack = self.round_input.slack.max(took * SLACK_ROUNDS).min(SLACK_MAX);
+    }
+
+    /// Votes and acknowledgements must survive a crash, so they leave only now.
+    pub(super) fn end_sync(&mut self, number: u64) {
+        let mut answers = Outbox::default();
+        while let Some(synced) = self.syncing.pop_front_if(|round| round.number <= number) {
+            self.note_delay(synced.since);
+            for id in synced.groups {
+                let Some(Group { replica: Some(replica), .. }) = self.groups.get_mut(&id) else { continue };
+                answers.add(id, replica.synced(number));
+                self.due.extend(replica.has_synced_entries().then_some(id));
+            }
+
+            synced.gone.into_iter().for_each(|gone| self.send(gone));
+            synced.replies.into_iter().for_each(|reply| reply.send(encoded(&())));
+            for (group, generation) in synced.dropped {
+                super::moving::drop_rows(&self.local.node, rows_id(group, generation));
+            }
+        }
+        self.send(answers);
+    }
+
+    /// Lets the rest of a round wait for its own sync, or else for the last earlier one.
+    fn await_sync(&mut self, round: Round) {
+        let is_synced = self.syncing.is_empty() && !round.needs_sync || planted(Mutant::SkipSync);
+        let groups = if round.needs_sync { round.groups } else { BTreeSet::new() };
+        let earlier = self.syncing.pop_back_if(|_| !round.needs_sync);
+        let mut syncing = earlier.unwrap_or(Syncing {
+            number: self.last_sync,
+            since: self.round_input.now,
+            groups,
+            ..Syncing::default()
+        });
+
+        syncing.dropped.extend(round.dropped);
+        syncing.replies.extend(round.replies);
+        syncing.gone.extend(Some(round.gone).filter(|gone| !gone.0.is_empty()));
+        self.syncing.push_back(syncing);
+        if is_synced {
+            self.end_sync(self.last_sync);
+        }
+    }
+
+    /// The writes of the round can be read now.
     pub(super) fn end_round(&mut self) {
         let Some(round) = self.storing.take() else { return };
-        let took = self.local.node.clock.moment().saturating_sub(self.round_input.now);
-        self.round_input.slack = self.round_input.slack.max(took * SLACK_ROUNDS).min(SLACK_MAX);
-        // Votes and acknowledgements must survive a crash, so they leave only now.
-        self.send(round.send_when_stored);
-        round.replies.into_iter().for_each(|reply| reply.send(encoded(&())));
-        for (group, generation) in round.dropped {
-            super::moving::drop_rows(&self.local.node, rows_id(group, generation));
-        }
 
-        for (id, comparison) in round.comparisons {
+        for &(id, comparison) in &round.comparisons {
             let now = self.round_input.now;
             self.hosted(id).keep_for_comparison(comparison, now);
             locked(&self.local.compared_at).insert(id, now);
@@ -253,20 +349,21 @@ impl GroupWorker {
             self.due.insert(id);
         }
 
-        for id in round.groups {
+        for &id in &round.groups {
             let Some(Group { replica: Some(replica), leader, .. }) = self.groups.get_mut(&id) else {
                 continue;
             };
-            let has_committed = replica.stored(round.needs_sync);
+
             let has_work = match leader {
                 Some(leader) => leader.stored(replica),
                 // A new leader reads its rows from the store, so it begins only after the applied ones are there.
                 None => replica.may_serve() && self.begin_to_lead(id),
             };
-            if has_committed || has_work {
+            if has_work {
                 self.due.insert(id);
             }
         }
+        self.await_sync(round);
     }
 
     /// Returns false if the rows cannot be read. The next tick tries again.

@@ -23,6 +23,7 @@ pub(super) struct PlainCall<'a> {
     key: Key,
     arguments: &'a [u8],
     idempotency_key: Option<String>,
+    user: Option<&'a str>,
     within: Duration,
 }
 
@@ -89,14 +90,15 @@ impl PlainRoutes for Methods {
             arguments: arguments(request, route.arguments)?,
             idempotency_key: input::idempotency_key_in(request.headers).ok()?,
             within: self.within,
+            user: request.user.as_ref().map(|login| &*login.0),
         })
     }
 }
 
 pub(super) fn begin<M: Routed>(plain: PlainCall<'_>) -> Option<LocalBoxFuture<'_, Answer>> {
-    let PlainCall { key, arguments, idempotency_key, within } = plain;
+    let PlainCall { key, arguments, idempotency_key, user, within } = plain;
     let message = serde_json::from_slice::<M>(arguments).ok()?;
-    let call = key.with_arguments::<M>(arguments_as_written(&message, arguments)).within(within);
+    let call = key.with_arguments::<M>(arguments_as_written(&message, arguments)).by(user).within(within);
     Some(Box::pin(async move { answer_with(carry_out::<M>(call, idempotency_key, arguments).await) }))
 }
 

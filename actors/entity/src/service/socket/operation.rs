@@ -1,7 +1,6 @@
 //! One call or subscription of a socket: from its message to its answers.
 
 use super::message::Invocation;
-use super::transport::Output;
 use crate::call::caller::Caller;
 use crate::call::client::{Key, Request, WITHIN_MAX};
 use crate::call::method::Allow;
@@ -12,6 +11,7 @@ use crate::service::catalog::{OpenEntity, audience};
 use crate::service::routes::{OpenMethod, refuse_unknown_arguments};
 use crate::store::rows::Address;
 use ringwork_http::front::guest::Guest;
+use ringwork_http::front::websocket::Output;
 use ringwork_http::front::{AppState, Problem, input};
 use ringwork_http::visitors::routes::Audience;
 use std::sync::Arc;

@@ -4,10 +4,9 @@
 //! refused, too. So they keep their order, also if they are repeated at another node while this one still works.
 //! Calls that have arrived before the client closes the socket still run.
 
-use super::message::{Incoming, Invocation, Message, wrong};
+use super::message::{Invocation, Message};
 use super::operation::{Prepared, Targets, forward, problem_of};
 use super::replies::{HeldReplies, Reply, until_watches_have};
-use super::transport::{Output, Transport, UNSENT_BYTES_MAX, is_temporary};
 use crate::call::protocol;
 use crate::call::subscription::Subscription;
 use crate::call::topic::Subscriber;
@@ -24,6 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::guest::{Guest, OpenCall, Peer};
+use ringwork_http::front::websocket::{Incoming, Output, Transport, UNSENT_BYTES_MAX, is_temporary, wrong};
 use ringwork_http::front::{AppState, Problem};
 use ringwork_http::visitors::Visitor;
 use ringwork_http::visitors::quota::Place;
@@ -180,7 +180,7 @@ impl Session {
         transport.close((code, problem.code()).into()).await;
     }
 
-    /// Runs the calls of a client that has gone. Each has a deadline, and the first one that misses it ends its key's queue.
+    /// Runs the calls of a client that has gone. Each has a deadline, and one that misses it ends its key's queue.
     async fn finish_calls(mut self: Box<Self>) {
         self.place = None;
         self.output = Rc::default();

@@ -13,6 +13,8 @@
  *   failures: number, waiters?: Set<() => void> }} Subscription A watch has `waiters` while it is interrupted.
  */
 
+import { CallError, parse, randomText, stringify } from "./messages.js";
+
 /** @type {Record<string, Record<string, string>>} */
 const ENTITIES = {};
 /** A digest of the methods and types of the release that has generated this file. */
@@ -46,54 +48,6 @@ const WATCH_RESUMES_WITHIN_MS = 8000;
 /** How nodes of ringwork 0.2 refuse what only a later release of the program has. */
 const UNKNOWN_TO_NODE = /^(there is no (such route for visitors|argument)|unknown (variant|field))/;
 const PAGE_EVENTS = ["pagehide", "freeze", "pageshow", "online"];
-
-export class CallError extends Error {
-  /** @param {Problem} problem @param {boolean} [mayHaveRun] @param {string} [idempotencyKey] */
-  constructor(problem, mayHaveRun = false, idempotencyKey) {
-    super(mayHaveRun ? `the call may have taken effect. Its last attempt: ${problem.detail}` : problem.detail);
-    this.name = "CallError";
-    this.code = problem.code;
-    this.error = problem.error;
-    this.mayHaveRun = mayHaveRun;
-    this.idempotencyKey = idempotencyKey;
-  }
-}
-
-/** `randomUUID` is missing on pages without HTTPS. @returns {string} */
-const randomText = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), (word) => word.toString(36)).join("-");
-
-/** Begins a string that stands for a number. It is never sent, so nobody can put it into a text. */
-const MARK = `#${randomText()}#`;
-const MARKED = new RegExp(`"${MARK}([^"]*)"`, "g");
-
-/** @param {string} text @returns {Answer} */
-function parse(text) {
-  if (!/\d{16}/.test(text)) return JSON.parse(text);
-
-  let isInString = false;
-  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString;
-    return !isInString && /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${MARK}${token}"` : token;
-  });
-  return JSON.parse(marked, (_, it) => (typeof it === "string" && it.startsWith(MARK) ? BigInt(it.slice(MARK.length)) : it));
-}
-
-/** @param {object} message @returns {string} */
-function stringify(message) {
-  const marked = JSON.stringify(message, (name, it) => {
-    if (it instanceof Map || it instanceof Set || (typeof it === "number" && !Number.isFinite(it))) {
-      throw new CallError({ code: "bad-call", detail: `${name} is ${it}, which JSON does not have` });
-    }
-    if (typeof it === "string" && /\p{Surrogate}/u.test(it)) {
-      throw new CallError({ code: "bad-call", detail: `${name} has half a character, as of an emoji that was cut` });
-    }
-
-    // Such a number may have been rounded. With an exponent, only a float takes it.
-    if (Number.isInteger(it) && !Number.isSafeInteger(it)) return MARK + it.toExponential();
-    return typeof it === "bigint" ? MARK + it : it;
-  });
-  return marked.replace(MARKED, "$1");
-}
 
 /** It is random, so that the clients of a dead node do not come at once. @param {number} failures @returns {number} */
 const pauseMs = (failures) => Math.min(100 * 2 ** failures, 4000) * (0.5 + Math.random());

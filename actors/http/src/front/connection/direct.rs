@@ -70,7 +70,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
 
             let mut reads = 0;
             loop {
-                match self.serve_plain(&pipelines, &mut codec).await? {
+                match self.serve_plain(&pipelines, &mut codec, peer).await? {
                     Ok(()) => continue 'requests,
                     Err(NotPlain::Part) if !self.ended && reads < PLAIN_READS_MAX => reads += 1,
                     Err(_) => break,
@@ -107,6 +107,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         &mut self,
         pipelines: &Pipelines,
         codec: &mut Codec,
+        peer: Option<SocketAddr>,
     ) -> io::Result<Result<(), NotPlain>> {
         let segment = head::first_segment(&self.buffered);
         let routes = pipelines.plain.iter().find(|routes| routes.has_segment(segment));
@@ -119,12 +120,13 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let bytes = std::mem::take(&mut self.buffered);
         let answered = 'answered: {
             let mut headers = [const { MaybeUninit::uninit() }; PLAIN_HEADERS_MAX];
-            let request = match head::read_plain(&bytes, &mut headers) {
+            let mut request = match head::read_plain(&bytes, &mut headers) {
                 Ok(request) => request,
                 Err(why) => break 'answered Err(why),
             };
-            let Some((admission, mut work)) = PlainAdmission::of(&pipelines.state, &request)
-                .and_then(|it| Some((it, routes.answer(&request)?)))
+            let Some((admission, mut work)) =
+                PlainAdmission::of(&pipelines.state, &self.exchange, peer, &mut request)
+                    .and_then(|it| Some((it, routes.answer(&request)?)))
             else {
                 break 'answered Err(NotPlain::Other);
             };

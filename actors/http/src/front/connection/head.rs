@@ -145,7 +145,7 @@ pub(super) fn read_plain<'headers, 'bytes: 'headers>(
     };
 
     let is_special = |Header { name, value }: &Header<'_>| {
-        ["authorization", "expect", "origin"].iter().any(|special| name.eq_ignore_ascii_case(special))
+        ["expect", "origin"].iter().any(|special| name.eq_ignore_ascii_case(special))
             || name.eq_ignore_ascii_case("connection") && !value.eq_ignore_ascii_case(b"keep-alive")
     };
     // The library has rules of its own for other characters, such as `#`.
@@ -159,7 +159,7 @@ pub(super) fn read_plain<'headers, 'bytes: 'headers>(
     }
 
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    Ok(PlainRequest { method, path, query, headers: Headers::of(parsed.headers), body })
+    Ok(PlainRequest { method, path, query, headers: Headers::of(parsed.headers), body, user: None })
 }
 
 /// Whether a target has only characters that are valid in paths and in queries.

@@ -1,4 +1,4 @@
-//! Keeps copies of the public files that only other releases of the program have. During a rolling deploy a browser gets
+//! Keeps copies of the public files that only other releases have. During a rolling deploy a browser gets
 //! its page from one node and the scripts from another, and afterwards old tabs still load parts of their bundle.
 //!
 //! A node asks the other members when it starts, and when a file is missing. All missing files share one round of

@@ -1,14 +1,18 @@
-//! The bytes of one WebSocket, for both protocols. Nothing is read from a client while much waits for it.
+//! The bytes of one WebSocket, for both protocols of entities. Nothing is read from a client while much waits for it.
 
-use super::broadcast::{self, SharedStream};
-use super::message::{Incoming, Reader};
-use super::window::Window;
+mod broadcast;
+mod reader;
+mod window;
+
+pub use reader::{ENVELOPE_BYTES, FRAGMENTS_MAX, Incoming, Reader, wrong};
+
+use crate::front::{Problem, RawStream, take_connection};
 use actix_http::ws::{self, CloseReason, OpCode, Parser};
 use actix_web::HttpRequest;
 use actix_web::http::header::SEC_WEBSOCKET_KEY;
+use broadcast::SharedStream;
 use bytes::{Buf, BytesMut};
 use futures_util::future::LocalBoxFuture;
-use ringwork_http::front::{Problem, RawStream, take_connection};
 use ringwork_platform::locks::locked;
 use ringwork_platform::spawner::Spawner;
 use std::cell::{Cell, RefCell};
@@ -22,36 +26,37 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::Notify;
+use window::Window;
 
 const READ_BYTES: usize = 8 * 1024;
 /// Beyond this, subscriptions pause.
 const PAUSE_AT_BYTES: usize = 64 * 1024;
 /// Beyond this, nothing is read, and large replies are dropped.
-pub(super) const UNSENT_BYTES_MAX: usize = 1024 * 1024;
+pub const UNSENT_BYTES_MAX: usize = 1024 * 1024;
 /// A page sees only whole messages. With one for each so many bytes, it can tell a slow network from a dead one.
-pub(super) const PART_BYTES: usize = 16 * 1024;
+pub const PART_BYTES: usize = 16 * 1024;
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whether the same message may succeed later, or at another node.
-pub(super) fn is_temporary(problem: &Problem) -> bool {
+pub fn is_temporary(problem: &Problem) -> bool {
     matches!(problem.status().as_u16(), 429 | 503 | 504)
         && !["too-many-keys", "quarantined"].contains(&problem.code())
 }
 
 /// What waits for the client.
 #[derive(Default)]
-pub(crate) struct Output {
+pub struct Output {
     unsent: RefCell<BytesMut>,
     drained: Notify,
     /// Many other sockets get the last message, too.
-    pub(super) is_broadcast: Cell<bool>,
+    pub is_broadcast: Cell<bool>,
     /// The client has sent `hello`. So it joins a message from parts, and answers pings at once.
-    pub(super) is_greeted: Cell<bool>,
+    pub is_greeted: Cell<bool>,
     window: Window,
 }
 
 impl Output {
-    pub(crate) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.unsent.borrow().len() >= PAUSE_AT_BYTES || self.window.is_closed()
     }
 
@@ -61,29 +66,29 @@ impl Output {
         }
     }
 
-    /// See [`Window::acknowledge`].
-    pub(super) fn acknowledge(&self, position: u64) -> bool {
+    /// Takes the position in a pong. Returns false if no ping up to it was unanswered.
+    pub fn acknowledge(&self, position: u64) -> bool {
         let is_new = self.window.acknowledge(position);
         self.resume_subscriptions();
         is_new
     }
 
-    pub(crate) async fn until_drained(&self) {
+    pub async fn until_drained(&self) {
         if self.is_busy() {
             self.drained.notified().await;
         }
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.unsent.borrow().len() >= UNSENT_BYTES_MAX
     }
 
-    pub(crate) fn frame(&self, code: OpCode, content: &[u8]) {
+    pub fn frame(&self, code: OpCode, content: &[u8]) {
         Parser::write_message(&mut self.unsent.borrow_mut(), content, code, true, false);
     }
 
     /// A message with an id, and with further fields that are JSON already.
-    pub(super) fn send(&self, id: u64, fields: &[&[u8]]) {
+    pub fn send(&self, id: u64, fields: &[&[u8]]) {
         let mut text = Vec::with_capacity(32 + fields.iter().map(|part| part.len()).sum::<usize>());
         let _ = write!(text, r#"{{"id":{id},"#);
         fields.iter().for_each(|part| text.extend_from_slice(part));
@@ -116,36 +121,36 @@ impl Output {
         }
     }
 
-    pub(super) fn heartbeat(&self) {
+    pub fn heartbeat(&self) {
         self.frame(OpCode::Text, b"{}");
     }
 
-    pub(super) fn reply(&self, id: u64, json: &[u8]) {
+    pub fn reply(&self, id: u64, json: &[u8]) {
         self.send(id, &[br#""reply":"#, json]);
     }
 
     /// Without an id, it is why the socket closes.
-    pub(super) fn problem(&self, id: Option<u64>, problem: &Problem) {
+    pub fn problem(&self, id: Option<u64>, problem: &Problem) {
         let message =
             serde_json::json!({ "id": id, "problem": problem.to_json(), "retry": is_temporary(problem) });
         self.text(message.to_string().as_bytes());
     }
 }
 
-pub(crate) struct Transport {
+pub struct Transport {
     shared: Arc<Mutex<SharedStream>>,
     spawner: Spawner,
-    pub(super) reader: Reader,
-    pub(crate) output: Rc<Output>,
+    pub reader: Reader,
+    pub output: Rc<Output>,
     /// Set when bytes arrive, or the client takes bytes that had to wait.
     is_alive: bool,
     is_blocked: bool,
     /// What has arrived since the last heartbeat that confirms it; `None` in a protocol without heartbeats.
-    pub(super) unconfirmed_bytes: Option<usize>,
+    pub unconfirmed_bytes: Option<usize>,
 }
 
 /// Checks the request for a WebSocket.
-pub(crate) fn verify_handshake(request: &HttpRequest) -> Result<(), Problem> {
+pub fn verify_handshake(request: &HttpRequest) -> Result<(), Problem> {
     ws::verify_handshake(request.head()).map_err(|error| {
         Problem::bad_request(
             "bad-header",
@@ -155,7 +160,7 @@ pub(crate) fn verify_handshake(request: &HttpRequest) -> Result<(), Problem> {
 }
 
 /// Turns the connection of a verified request into a WebSocket. It returns only if that is not possible.
-pub(crate) async fn upgrade(
+pub async fn upgrade(
     request: &HttpRequest,
     body_bytes_max: usize,
     spawner: Spawner,
@@ -225,7 +230,7 @@ impl Transport {
     }
 
     /// Sends the output while it waits for the client's next frame.
-    pub(crate) fn poll_next(
+    pub fn poll_next(
         &mut self,
         context: &mut Context<'_>,
         may_read: bool,
@@ -237,7 +242,7 @@ impl Transport {
         }
 
         while may_read && !self.output.is_full() {
-            if let Some(incoming) = self.reader.next()? {
+            if let Some(incoming) = self.reader.next_message()? {
                 self.is_alive = true;
                 return Poll::Ready(Ok(incoming));
             }
@@ -272,14 +277,14 @@ impl Transport {
     }
 
     /// Whether the client has shown any sign of life since the last call, also one that had to stay unread.
-    pub(super) fn take_liveness(&mut self) -> bool {
+    pub fn take_liveness(&mut self) -> bool {
         if !self.is_alive && self.reader.received.len() < self.reader.bytes_max() {
             let _ = self.poll_read(&mut Context::from_waker(Waker::noop()));
         }
         std::mem::take(&mut self.is_alive)
     }
 
-    pub(crate) async fn close(mut self, reason: CloseReason) {
+    pub async fn close(mut self, reason: CloseReason) {
         Parser::write_close(&mut self.output.unsent.borrow_mut(), Some(reason), false);
 
         // Closing with bytes unread would reset the connection, and the client would lose the reason.

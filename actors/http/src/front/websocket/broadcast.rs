@@ -2,8 +2,8 @@
 //!
 //! The worker takes from the same queue, so a busy pool delays nothing.
 
+use crate::front::RawStream;
 use bytes::{Buf, BytesMut};
-use ringwork_http::front::RawStream;
 use ringwork_platform::locks::locked;
 use ringwork_platform::spawner::{Spawner, spawn};
 use std::collections::VecDeque;
