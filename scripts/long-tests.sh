@@ -32,3 +32,12 @@ if [ $# -eq 0 ]; then
   for drill in sweep growth; do "tests/drills/$drill.py" "${CARGO_TARGET_DIR:-target}/debug/examples/bank"; done
 fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test-heavy --test long -- "$@"
+
+# These judge speed, so they need release builds and an otherwise idle machine. They take more than an hour.
+if [ $# -eq 0 ]; then
+  release="${CARGO_TARGET_DIR:-target}/release"
+  cargo build --release -p ringwork-entity-tests --bin ledger
+  cargo build --release --features entities --bin ringwork --example shop
+  tests/drills/aging.py "$release/ledger" "$release/ringwork"
+  tests/drills/soak.py "$release/examples/shop"
+fi
