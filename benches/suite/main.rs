@@ -11,6 +11,7 @@ mod fill;
 mod items;
 mod kv;
 mod load;
+mod login;
 mod members;
 mod moves;
 mod node;
@@ -50,11 +51,12 @@ struct Arguments {
     #[arg(long, conflicts_with = "only")]
     peers: bool,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
-    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd).
+    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`,
+    /// `slow-disks` (needs etcd and strace).
     #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,
-    /// `links`, `first-copy`.
+    /// `links`, `first-copy`, `before`.
     #[arg(long, conflicts_with_all = ["peers", "entities"], group = "compared")]
     costs: bool,
     /// Another build of the program, for the parts `counts`, `store` and `before`.

@@ -84,6 +84,8 @@ pub struct Process {
     child: Child,
     /// The HTTP address.
     pub http: SocketAddr,
+    /// `None` if it is open to all.
+    pub login: Option<crate::login::Login>,
 }
 
 impl Process {
@@ -92,7 +94,7 @@ impl Process {
         let http = address(ECHO_HOST, HTTP_PORT);
         let mut command = Command::new(&programs.echo);
         let child = command.args(["--address", &http.to_string()]).stdout(Stdio::null()).spawn()?;
-        let mut echo = Self { child, http };
+        let mut echo = Self { child, http, login: None };
         until("the echo answers", Duration::from_millis(5), || ask(http, "GET", "/admin/status").is_ok())?;
         // An echo server left over from an earlier run would also respond.
         let pid = serde_json::json!(echo.child.id());
@@ -109,7 +111,7 @@ impl Process {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child =
             child.map_err(|error| format!("cannot start {}: {error}", command.get_program().display()))?;
-        Ok(Self { child, http: address })
+        Ok(Self { child, http: address, login: None })
     }
 
     /// The base URL.
@@ -326,7 +328,7 @@ impl<'a> Cluster<'a> {
             command.args(["--set", setting]);
         }
         let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        Ok(Process { child, http })
+        Ok(Process { child, http, login: None })
     }
 
     /// The node with this number, or an error if it is not running.

@@ -1,10 +1,11 @@
-//! Three nodes beside Redis with two replicas and three nodes of NATS JetStream. All run at the same time, and are
-//! loaded in turn.
+//! Three nodes beside Redis with two replicas and three nodes of NATS JetStream. All use TLS and logins, run at
+//! the same time, and are loaded in turn.
 
 mod archive;
 mod client;
 mod collections;
 pub mod costs;
+mod deployed;
 pub mod entities;
 mod links;
 mod load;
@@ -14,7 +15,8 @@ mod servers;
 mod sockets;
 mod workflows;
 
-use crate::node::{Cluster, PROTOBUF_PORT, Process};
+use crate::login::{Login, certify, secured_cluster};
+use crate::node::{PROTOBUF_PORT, Process};
 use crate::table::{self, Bar, Table, median};
 use crate::{Outcome, Suite};
 use client::{Protocol, Work};
@@ -75,7 +77,15 @@ impl<'a> Systems<'a> {
         let port = |at: SocketAddr| if protocol == Protocol::Protobuf { PROTOBUF_PORT } else { at.port() };
         let asked = servers.iter().take(if system == REDIS { 1 } else { servers.len() });
         let addresses = asked.map(|server| SocketAddr::new(server.http.ip(), port(server.http))).collect();
-        Load { servers, addresses, protocol, work: row.work, depth: row.depth, per_second: None }
+        Load {
+            login: servers[0].login.clone(),
+            servers,
+            addresses,
+            protocol,
+            work: row.work,
+            depth: row.depth,
+            per_second: None,
+        }
     }
 
     async fn costs(&self, rounds: u32) -> Outcome<Costs> {
@@ -206,8 +216,11 @@ fn markdown(costs: &Costs, resident_mb: [f64; 3]) -> String {
 
 async fn measure(suite: &Suite, table: &mut Table) -> Outcome {
     let directory = suite.directory.path().join("peers");
-    let (cluster, _) = Cluster::start(&suite.programs, &directory, 3, &[])?;
-    let (redis, nats) = (servers::redis(&directory).await?, servers::nats(&directory).await?);
+    let cluster = secured_cluster(1, &suite.programs, &directory)?;
+    let directory = directory.join("others");
+    let login = Login::new("benchmark", &certify(&suite.programs, &directory, servers::HOSTS[0])?)?;
+    let redis = servers::redis(&directory, &login).await?;
+    let nats = servers::nats(&directory, &login).await?;
     let systems = Systems([cluster.running().collect(), redis.iter().collect(), nats.iter().collect()]);
     for system in 0..NAMES.len() {
         systems.load(system, &ROWS[0]).fill(20).await?;

@@ -6,40 +6,17 @@ use crate::node::{Cluster, Process};
 use crate::requests::SHARED;
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
-use std::path::Path;
-use std::process::Command;
 
 const NODES: u8 = 3;
 const OPEN_HOST: u8 = 50;
 const ENCRYPTED_HOST: u8 = 60;
-
-/// Puts certificates where the nodes of a cluster will look for them. Returns the directory for clients.
-fn certify(suite: &Suite, place: &Path) -> Outcome<std::path::PathBuf> {
-    let out = suite.directory.path().join("certificates");
-    let names = (0..NODES).map(|number| format!("n{}", ENCRYPTED_HOST + number));
-    let hosts =
-        names.clone().zip(0..).map(|(name, number)| format!("{name}=127.0.77.{}", ENCRYPTED_HOST + number));
-    let created = Command::new(&suite.programs.ringwork)
-        .args(["cert", "create", "--out"])
-        .arg(&out)
-        .args(hosts)
-        .output()?;
-    if !created.status.success() {
-        return Err(String::from_utf8_lossy(&created.stderr).into());
-    }
-    for name in names {
-        std::fs::create_dir_all(place.join(&name))?;
-        std::fs::rename(out.join(&name), place.join(&name).join("certificates"))?;
-    }
-    Ok(out.join("operator"))
-}
 
 /// Runs both comparisons.
 pub fn security(suite: &Suite, table: &mut Table) -> Outcome {
     let programs = &suite.programs;
     let echo = Process::echo(programs)?;
     let (open, encrypted) = (suite.directory.path().join("open"), suite.directory.path().join("encrypted"));
-    let certificates = certify(suite, &encrypted)?;
+    let certificates = crate::login::certify(programs, &encrypted, ENCRYPTED_HOST)?;
     let (open, _) = Cluster::start_at(OPEN_HOST, programs, &open, NODES.into(), &[SHARED])?;
     let (encrypted, _) = Cluster::start_at(ENCRYPTED_HOST, programs, &encrypted, NODES.into(), &[SHARED])?;
     let (load, urls) = (Load::sends(suite.rounds), encrypted.urls());

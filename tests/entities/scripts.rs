@@ -409,6 +409,13 @@ fn a_forgotten_call_does_not_run() {
 fn a_timer_runs_once() {
     finds(Mutant::RemoveTimerSeparately, 3, async |cluster| {
         let [leader, second, _] = voters(&cluster).await;
+
+        // With quick syncs, the leader sends one entry at a time.
+        cluster.world().machine(leader).disk.faults.usual_ms.store(0, Relaxed);
+        for token in 1..=3 {
+            change(&cluster, leader, token).await;
+        }
+
         change_within(&cluster, leader, 7, vec![Also::Timer(1000)], 1000).await;
         pause(900).await;
         slow_disks(&cluster, &[leader], 400);
@@ -417,7 +424,7 @@ fn a_timer_runs_once() {
         slow_disks(&cluster, &[leader], 0);
 
         heal(&cluster).await;
-        assert_eq!(tokens(&cluster, second).await, Ok(vec![7, 8]));
+        assert_eq!(tokens(&cluster, second).await, Ok(vec![1, 2, 3, 7, 8]));
     });
 }
 

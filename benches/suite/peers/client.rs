@@ -1,8 +1,9 @@
 //! The least that a client of each system has to do: encode requests, and check their answers.
 
+use crate::login::{Login, USER};
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// How a system is spoken to.
@@ -32,6 +33,10 @@ pub enum Work {
     /// Replaces the text of an entity.
     Call,
     CallOneKey,
+    /// The same with an idempotency key.
+    CallOnce,
+    /// Calls a method that only reads.
+    Read,
     /// The same, with an index over the text.
     IndexedCall,
     /// Reads 50 entries of that index.
@@ -42,16 +47,26 @@ pub enum Work {
     Transfer,
 }
 
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
 /// One connection.
 pub struct Client {
     protocol: Protocol,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
+    /// The line of the HTTP header with the token, or nothing.
+    authorization: String,
     /// The last line or body that was read.
     input: Vec<u8>,
     output: Vec<u8>,
     /// Tells apart the connections and requests of NATS, because several replicas may answer a get.
     inbox: (u16, u64),
 }
+
+/// Codes of Riak's messages.
+const AUTHENTICATE: u8 = 253;
+const START_TLS: u8 = 255;
 
 fn protobuf_field(output: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     debug_assert!(bytes.len() < 128, "the length has one byte");
@@ -87,14 +102,29 @@ fn http2_frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: 
 impl Client {
     /// Connects.
     pub async fn connect(protocol: Protocol, address: SocketAddr) -> io::Result<Self> {
+        Self::log_in(protocol, address, None).await
+    }
+
+    pub async fn log_in(protocol: Protocol, address: SocketAddr, login: Option<&Login>) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let inbox = (stream.local_addr()?.port(), 0);
-        let mut client =
-            Self { protocol, stream: BufReader::new(stream), input: Vec::new(), output: Vec::new(), inbox };
+        let mut client = Self {
+            protocol,
+            stream: BufReader::new(Box::new(stream)),
+            authorization: String::new(),
+            input: Vec::new(),
+            output: Vec::new(),
+            inbox,
+        };
+
+        if let Some(login) = login {
+            client = client.secure(address, login).await?;
+        }
 
         if protocol == Protocol::Nats {
-            let options = r#"{"verbose":false,"headers":true,"no_responders":true}"#;
+            let token = login.map(|login| &login.token);
+            let options = serde_json::json!({"verbose": false, "headers": true, "no_responders": true, "auth_token": token});
             write!(client.output, "CONNECT {options}\r\nSUB inbox.{}.* 1\r\nPING\r\n", inbox.0)?;
             client.flush().await?;
             while client.line().await? != "PONG" {}
@@ -109,6 +139,43 @@ impl Client {
             client.postgres_answer().await?;
         }
         Ok(client)
+    }
+
+    async fn secure(mut self, address: SocketAddr, Login { token, tls }: &Login) -> io::Result<Self> {
+        if let Some(tls) = tls {
+            match self.protocol {
+                Protocol::Nats => drop(self.line().await?),
+                Protocol::Protobuf => self.protobuf_step(&[START_TLS], START_TLS).await?,
+                _ => {}
+            }
+            self.stream =
+                BufReader::new(Box::new(tls.connect(address.ip().into(), self.stream.into_inner()).await?));
+        }
+
+        match self.protocol {
+            Protocol::Protobuf => {
+                let mut frame = vec![AUTHENTICATE];
+                protobuf_field(&mut frame, 1, USER.as_bytes());
+                protobuf_field(&mut frame, 2, token.as_bytes());
+                self.protobuf_step(&frame, AUTHENTICATE + 1).await?;
+            }
+            Protocol::Redis => {
+                redis_command(&mut self.output, &["AUTH", token])?;
+                self.flush().await?;
+                let is_accepted = self.line().await? == "+OK";
+                self.must(is_accepted)?;
+            }
+            _ => self.authorization = format!("authorization: Bearer {token}\r\n"),
+        }
+        Ok(self)
+    }
+
+    async fn protobuf_step(&mut self, frame: &[u8], answer: u8) -> io::Result<()> {
+        self.output.extend((frame.len() as u32).to_be_bytes().iter().chain(frame));
+        self.flush().await?;
+        let length = self.stream.read_u32().await? as usize;
+        let is_answer = self.body(length).await? == [answer];
+        self.must(is_answer)
     }
 
     async fn postgres_answer(&mut self) -> io::Result<()> {
@@ -153,7 +220,7 @@ impl Client {
     async fn flush(&mut self) -> io::Result<()> {
         self.stream.write_all(&self.output).await?;
         self.output.clear();
-        Ok(())
+        self.stream.flush().await
     }
 
     async fn line(&mut self) -> io::Result<&str> {
@@ -197,7 +264,15 @@ impl Client {
     }
 
     fn http_request(&mut self, target: std::fmt::Arguments<'_>, body: &str) -> io::Result<()> {
-        write!(self.output, "{target} HTTP/1.1\r\nhost: n\r\n")?;
+        self.http_head(target)?;
+        self.http_body(body)
+    }
+
+    fn http_head(&mut self, target: std::fmt::Arguments<'_>) -> io::Result<()> {
+        write!(self.output, "{target} HTTP/1.1\r\nhost: n\r\n{}", self.authorization)
+    }
+
+    fn http_body(&mut self, body: &str) -> io::Result<()> {
         if !body.is_empty() {
             write!(self.output, "content-type: application/json\r\ncontent-length: {}\r\n", body.len())?;
         }
@@ -223,6 +298,12 @@ impl Client {
                 Work::Call | Work::CallOneKey => {
                     self.http_request(format_args!("POST /probes/{key}/put"), &text())
                 }
+                Work::CallOnce => {
+                    self.http_head(format_args!("POST /probes/{key}/put"))?;
+                    write!(self.output, "idempotency-key: {value:.28}\r\n")?;
+                    self.http_body(&text())
+                }
+                Work::Read => self.http_request(format_args!("GET /probes/{key}/count"), ""),
                 Work::IndexedCall => self.http_request(format_args!("POST /notes/{key}/put"), &text()),
                 Work::IndexPage => {
                     self.http_request(format_args!("GET /notes/by_start?limit=50&from={value:.16}"), "")

@@ -113,6 +113,10 @@ pub async fn beside_build(suite: &Suite, programs: [&Programs; 2], table: &mut T
     let rounds = in_turn(suite, &loads).await?;
     compare(table, "a call, against the other build", 1.05, &rounds[0], &rounds[1]);
 
+    let reads = [&ours, &other].map(|cluster| load(cluster.running(), Protocol::Http, Work::Read));
+    let rounds = in_turn(suite, &reads).await?;
+    compare(table, "a reading call, against it", 1.05, &rounds[0], &rounds[1]);
+
     let mut rates = Vec::new();
     for _ in 0..suite.rounds {
         rates.push((messages_per_second(&ours).await?, messages_per_second(&other).await?));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-pub const PARTS: [&str; 6] = ["counts", "workers", "growth", "store", "links", "first-copy"];
+pub const PARTS: [&str; 7] = ["before", "counts", "workers", "growth", "store", "links", "first-copy"];
 
 pub(super) const APPEND: &Row = &ROWS[0];
 pub(super) const BATCH: &Row = &ROWS[2];
@@ -239,6 +239,21 @@ async fn store(builds: &[Programs], directory: &Path, rounds: u32, table: &mut T
     Ok(())
 }
 
+async fn beside_build(suite: &Suite, builds: &[Programs], directory: &Path, table: &mut Table) -> Outcome {
+    let [ours, other] = builds else { return Err("name another build with --before".into()) };
+    let clusters = [start(ours, directory, 0, &[])?, start(other, directory, 1, &[])?];
+
+    for row in ROWS.iter().filter(|row| (row.protocol, row.depth) == (Protocol::Http, 1)) {
+        let loads = clusters.each_ref().map(|cluster| load(cluster, row));
+        for load in &loads {
+            load.fill(1).await?;
+        }
+        let rounds = super::entities::in_turn(suite, &loads).await?;
+        compare(table, &format!("{}, against the other build", row.what), 1.05, &rounds[0], &rounds[1]);
+    }
+    Ok(())
+}
+
 /// Runs the chosen parts, or all.
 pub async fn measure(suite: &Suite, before: Option<PathBuf>, only: &[String], table: &mut Table) -> Outcome {
     debug_assert!((BATCH.protocol, PUT.work, GET.work) == (Protocol::HttpBatch, Work::Put, Work::Get));
@@ -250,6 +265,8 @@ pub async fn measure(suite: &Suite, before: Option<PathBuf>, only: &[String], ta
         match part {
             "counts" => counts(&builds, directory, suite.rounds, table).await,
             "workers" => workers(&suite.programs, directory, suite.rounds, table).await,
+            "before" if builds.len() == 1 && only.is_empty() => Ok(()),
+            "before" => beside_build(suite, &builds, directory, table).await,
             "growth" => growth(&suite.programs, directory, suite.rounds, table).await,
             "links" => links::costs(&suite.programs, directory, suite.rounds, table).await,
             "first-copy" => links::first_copy(&suite.programs, directory, table).await,

@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{archive, collections, compare, middle, servers, sockets, workflows};
+use super::{archive, collections, compare, deployed, middle, servers, sockets, workflows};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,7 +11,9 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 10] = [
+pub const PARTS: [&str; 12] = [
+    "secured",
+    "slow-disks",
     "calls",
     "collections",
     "ten-million",
@@ -33,7 +35,7 @@ const CALM: Duration = Duration::from_secs(5);
 pub fn load<'a>(servers: impl Iterator<Item = &'a Process>, protocol: Protocol, work: Work) -> Load<'a> {
     let servers = Vec::from_iter(servers);
     let addresses = servers.iter().map(|server| server.http).collect();
-    Load { servers, addresses, protocol, work, depth: 1, per_second: None }
+    Load { login: servers[0].login.clone(), servers, addresses, protocol, work, depth: 1, per_second: None }
 }
 
 /// The rounds of each load. Each round begins with another one.
@@ -48,7 +50,7 @@ pub async fn in_turn<const N: usize>(suite: &Suite, loads: &[Load<'_>; N]) -> Ou
 async fn costs(suite: &Suite, ours: &Cluster<'_>, table: &mut Table) -> Outcome {
     let directory = suite.directory.path().join("beside-entities");
     let (kv, _) = Cluster::start_at(11, &suite.programs, &directory, 3, &[])?;
-    let etcd = servers::etcd(&directory).await?;
+    let etcd = servers::etcd(&directory, "etcd".as_ref()).await?;
     let loads = [
         load(ours.running(), Protocol::Http, Work::Call),
         load(etcd.iter(), Protocol::Etcd, Work::Put),
@@ -146,7 +148,15 @@ pub async fn measure(
             );
         }
     }
+    if is_wanted("secured") {
+        deployed::secured(suite, &programs, table).await?;
+    }
+    if is_wanted("slow-disks") {
+        deployed::slow_disks(suite, &programs, before.as_deref(), table).await?;
+    }
+
     match before {
+        Some(_) if only == ["slow-disks"] => {}
         Some(ringwork) => {
             collections::beside_build(suite, [&programs, &Programs { ringwork, ..programs.clone() }], table)
                 .await?

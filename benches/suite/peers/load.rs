@@ -22,6 +22,7 @@ pub struct Load<'a> {
     pub servers: Vec<&'a Process>,
     pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
+    pub login: Option<crate::login::Login>,
     pub work: Work,
     /// The operations that a connection sends at once. There are fewer connections then.
     pub depth: usize,
@@ -35,6 +36,7 @@ pub struct Measured {
     pub cpu_us: f64,
     pub wake_ups: f64,
     pub per_second: f64,
+    pub median_ms: f64,
     pub p99_ms: f64,
 }
 
@@ -64,7 +66,8 @@ impl Load<'_> {
 
     async fn connect(&self) -> std::io::Result<Vec<Client>> {
         let addresses = self.addresses.iter().cycle().take(OPERATIONS_IN_FLIGHT / self.depth);
-        try_join_all(addresses.map(|address| Client::connect(self.protocol, *address))).await
+        try_join_all(addresses.map(|address| Client::log_in(self.protocol, *address, self.login.as_ref())))
+            .await
     }
 
     async fn send(&self, client: &mut Client, entries: &[(String, String)]) -> std::io::Result<()> {
@@ -142,6 +145,7 @@ impl Load<'_> {
             cpu_us: cpu.as_secs_f64() * 1e6 / operations,
             wake_ups: wake_ups as f64 / operations,
             per_second: operations / took.as_secs_f64(),
+            median_ms: latencies[latencies.len() / 2].as_secs_f64() * 1e3,
             p99_ms: p99.as_secs_f64() * 1e3,
         })
     }

@@ -2,6 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use crate::Outcome;
+use crate::login::Login;
 use crate::node::{Process, address};
 use serde_json::json;
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const HOSTS: [u8; 3] = [101, 102, 103];
+pub const HOSTS: [u8; 3] = [101, 102, 103];
 const REDIS_PORT: u16 = 6379;
 const ETCD_PORT: u16 = 2379;
 const NATS_PORT: u16 = 4222;
@@ -28,30 +29,57 @@ async fn eventually(attempt: impl AsyncFn() -> std::io::Result<()>) -> Outcome {
     Ok(tokio::time::timeout(ATTEMPT_WITHIN, attempt()).await??)
 }
 
+/// The files of a server's certificate, its key and the authority.
+fn certificates(directory: &Path, host: u8) -> [String; 3] {
+    ["certificate", "key", "authority"]
+        .map(|name| format!("{}/n{host}/certificates/{name}.pem", directory.display()))
+}
+
 /// The first is the master.
-pub async fn redis(directory: &Path) -> Outcome<Vec<Process>> {
+pub async fn redis(directory: &Path, login: &Login) -> Outcome<Vec<Process>> {
     let (master, mut servers) = (address(HOSTS[0], REDIS_PORT), Vec::new());
-    for at in HOSTS.map(|host| address(host, REDIS_PORT)) {
+    for host in HOSTS {
+        let at = address(host, REDIS_PORT);
+        let [certificate, key, authority] = certificates(directory, host);
         let directory = directory.join(format!("redis-{}", at.ip()));
         std::fs::create_dir_all(&directory)?;
 
         let mut command = Command::new("redis-server");
         command.current_dir(directory).args(["--bind", &at.ip().to_string(), "--protected-mode", "no"]);
         command.args(["--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0"]);
+        command.args(["--port", "0", "--tls-port", &REDIS_PORT.to_string(), "--tls-replication", "yes"]);
+        command.args([
+            "--tls-cert-file",
+            &certificate,
+            "--tls-key-file",
+            &key,
+            "--tls-ca-cert-file",
+            &authority,
+        ]);
+        command.args([
+            "--tls-auth-clients",
+            "no",
+            "--requirepass",
+            &login.token,
+            "--masterauth",
+            &login.token,
+        ]);
         if at != master {
             command.args(["--replicaof", &master.ip().to_string(), &REDIS_PORT.to_string()]);
         }
-        servers.push(Process::other(command, at)?);
+        servers.push_mut(Process::other(command, at)?).login = Some(login.clone());
     }
 
     let entry = [("first".to_owned(), "value".to_owned())];
-    eventually(async || Client::connect(Protocol::Redis, master).await?.round_trip(Work::Put, &entry).await)
-        .await?;
+    eventually(async || {
+        Client::log_in(Protocol::Redis, master, Some(login)).await?.round_trip(Work::Put, &entry).await
+    })
+    .await?;
     Ok(servers)
 }
 
 /// With a stream for logs, and one that keeps the last value of each key.
-pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
+pub async fn nats(directory: &Path, login: &Login) -> Outcome<Vec<Process>> {
     let route = |host| format!("nats://{}", address(host, NATS_CLUSTER_PORT));
     let mut servers = Vec::new();
     for host in HOSTS {
@@ -59,8 +87,14 @@ pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
         let mut command = Command::new("nats-server");
         command.args(["--addr", &at.ip().to_string(), "--name", &name, "--jetstream", "--store_dir"]);
         command.arg(directory.join(name)).args(["--cluster_name", "peers", "--cluster", &route(host)]);
+
+        let [certificate, key, authority] = certificates(directory, host);
+        let tls = format!("tls {{ cert_file: {certificate:?}, key_file: {key:?}, ca_file: {authority:?} }}");
+        let config = directory.join(format!("nats-{host}.conf"));
+        std::fs::write(&config, format!("{tls}\ncluster {{ {tls} }}\n"))?;
+        command.args(["--auth", &login.token, "--config"]).arg(config);
         command.args(["--routes", &HOSTS.map(route).join(",")]);
-        servers.push(Process::other(command, at)?);
+        servers.push_mut(Process::other(command, at)?).login = Some(login.clone());
     }
 
     let first: SocketAddr = address(HOSTS[0], NATS_PORT);
@@ -71,7 +105,7 @@ pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
         });
         let (subject, stream) = (format!("$JS.API.STREAM.CREATE.{name}"), stream.to_string());
         eventually(async || {
-            let mut client = Client::connect(Protocol::Nats, first).await?;
+            let mut client = Client::log_in(Protocol::Nats, first, Some(login)).await?;
             client.nats([(subject.clone(), &*stream)].into_iter()).await?;
             client.nats([(format!("{name}.first"), "value")].into_iter()).await
         })
@@ -81,13 +115,13 @@ pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
 }
 
 /// Three members with the default settings, so each put is synced by a majority.
-pub async fn etcd(directory: &Path) -> Outcome<Vec<Process>> {
+pub async fn etcd(directory: &Path, program: &Path) -> Outcome<Vec<Process>> {
     let url = |host, port| format!("http://{}", address(host, port));
     let members = HOSTS.map(|host| format!("{host}={}", url(host, ETCD_PORT + 1))).join(",");
     let mut servers = Vec::new();
     for host in HOSTS {
         let (clients, peers) = (url(host, ETCD_PORT), url(host, ETCD_PORT + 1));
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(program);
         command.current_dir(directory).args(["--name", &host.to_string(), "--initial-cluster", &members]);
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
