@@ -51,8 +51,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "only")]
     peers: bool,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
-    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`,
-    /// `slow-disks` (needs etcd and strace).
+    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`.
     #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,

@@ -1,4 +1,4 @@
-//! One budget for all background work of a worker thread: sweeps, timers, workflows, index builds and migrations. Each
+//! One budget for all background work of a worker thread: sweeps, timers, index builds and migrations. Each
 //! of them works in small steps, but sixty vnodes or groups that take a step at once would still stall every request.
 //!
 //! The budget is a token bucket of time. Simulated time stands still during work, so it never limits a simulation.

@@ -206,20 +206,21 @@ async fn staged_writes_go_on_during_a_sync_and_do_not_count_as_synced_by_it() {
     let awaited = Arc::new(AtomicU64::new(0));
     let (storage, tree) =
         start(SyncsSlowly(MemoryStore::new(), ends, awaited.clone()), Durability::Sync, Clock::system());
-    let write = async || {
+    let write = async |synced: tokio::sync::oneshot::Sender<()>| {
         let (written, is_written) = tokio::sync::oneshot::channel();
-        let (synced, is_synced) = tokio::sync::oneshot::channel();
+
         let writes = vec![Write { tree, key: "key".into(), value: None }];
         storage.submit_staged(writes, || _ = written.send(()), Some(Box::new(|| _ = synced.send(()))));
         is_written.await.unwrap();
-        is_synced
     };
 
-    let mut first = write().await;
+    let (synced, mut first) = tokio::sync::oneshot::channel();
+    write(synced).await;
     while storage.0.telemetry.storage_syncs.value() == 0 {
         tokio::task::yield_now().await;
     }
-    let second = write().await;
+    let (synced, second) = tokio::sync::oneshot::channel();
+    write(synced).await;
     assert!(first.try_recv().is_err());
     assert_eq!((awaited.load(Ordering::SeqCst), storage.last_acknowledged()), (0, 0));
 

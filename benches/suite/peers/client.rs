@@ -1,6 +1,7 @@
 //! The least that a client of each system has to do: encode requests, and check their answers.
 
 use crate::login::{Login, USER};
+use serde_json::json;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -124,7 +125,8 @@ impl Client {
 
         if protocol == Protocol::Nats {
             let token = login.map(|login| &login.token);
-            let options = serde_json::json!({"verbose": false, "headers": true, "no_responders": true, "auth_token": token});
+            let options =
+                json!({"verbose": false, "headers": true, "no_responders": true, "auth_token": token});
             write!(client.output, "CONNECT {options}\r\nSUB inbox.{}.* 1\r\nPING\r\n", inbox.0)?;
             client.flush().await?;
             while client.line().await? != "PONG" {}

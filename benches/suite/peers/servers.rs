@@ -115,13 +115,13 @@ pub async fn nats(directory: &Path, login: &Login) -> Outcome<Vec<Process>> {
 }
 
 /// Three members with the default settings, so each put is synced by a majority.
-pub async fn etcd(directory: &Path, program: &Path) -> Outcome<Vec<Process>> {
+pub async fn etcd(directory: &Path) -> Outcome<Vec<Process>> {
     let url = |host, port| format!("http://{}", address(host, port));
     let members = HOSTS.map(|host| format!("{host}={}", url(host, ETCD_PORT + 1))).join(",");
     let mut servers = Vec::new();
     for host in HOSTS {
         let (clients, peers) = (url(host, ETCD_PORT), url(host, ETCD_PORT + 1));
-        let mut command = Command::new(program);
+        let mut command = Command::new("etcd");
         command.current_dir(directory).args(["--name", &host.to_string(), "--initial-cluster", &members]);
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);

@@ -213,7 +213,6 @@ async fn calls(servers: &[&Process], is_http: bool) -> Outcome<Measured> {
 
     let count = times.len() as f64;
     Ok(Measured {
-        median_ms: f64::NAN,
         cpu_us: cpu().saturating_sub(cpu_before).as_secs_f64() * 1e6 / count,
         wake_ups: wake_ups().saturating_sub(wake_ups_before) as f64 / count,
         per_second: count / CALLS_FOR.as_secs_f64(),

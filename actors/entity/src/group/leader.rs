@@ -271,6 +271,10 @@ impl Leader {
             return reply.send(Err(if is_call { EntityError::overloaded().into() } else { Fault::Busy }));
         }
 
+        if task.writes() {
+            self.jobs.note_request();
+        }
+
         let done = match task {
             Task::Call(call) => return self.call(Invocation { call, deadline, reply, batch: None }),
             Task::Visit(call, visit) => {
@@ -348,10 +352,11 @@ impl Leader {
         self.feed.release_expired(now, &mut self.pending);
         self.run_next_messages();
 
-        // Without any budget, a group still starts one job and gives one run its turn, so that none stands still.
-        let slice = Slice::begin();
-        let has_budget = !slice.left().is_zero();
-        let until = self.now() + slice.left();
+        // Without any budget, a group still starts one timer, so that none stands still.
+        let has_due_timers = self.jobs.has_due_timers(self.now_ms());
+        let slice = (has_due_timers || now >= self.step_at.min(self.receipts.sweep_at)).then(Slice::begin);
+        let has_budget = slice.as_ref().is_none_or(|slice| !slice.left().is_zero());
+        let until = slice.as_ref().map_or(now, |slice| self.now() + slice.left());
         let is_due = |at: Moment| has_budget || now > at + POSTPONED_MAX;
         if is_due(self.step_at)
             && !replica.is_passing_on()
@@ -369,7 +374,9 @@ impl Leader {
             self.survey(now);
         }
 
-        self.give_turns(replica.is_passing_on(), until);
+        // The turns that calls have caused are no background work.
+        let slice = slice.filter(|_| std::mem::take(&mut self.jobs.is_beyond_credit));
+        self.give_turns(replica.is_passing_on());
         drop(slice);
 
         // A job that has just met the damage must not count as a failed attempt.

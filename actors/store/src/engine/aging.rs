@@ -88,7 +88,9 @@ fn scans_and_snapshots_agree_with_a_model() {
                     flushing.take().map(std::thread::JoinHandle::join).transpose().unwrap();
                     let writer = aged.store.writer().clone();
                     let keyspace = aged.keyspace.clone();
-                    flushing = Some(std::thread::spawn(move || writer.flush(&keyspace).unwrap()));
+                    flushing = Some(
+                        std::thread::Builder::new().spawn(move || writer.flush(&keyspace).unwrap()).unwrap(),
+                    );
                 }
                 _ => {}
             }

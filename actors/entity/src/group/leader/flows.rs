@@ -34,6 +34,8 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
+/// After this time, further runs wait for the next round.
+const TURNS_WITHIN: Duration = Duration::from_millis(10);
 /// An older commit does not show that this replica still leads.
 const COMMIT_COUNTS_FOR: Duration = Duration::from_millis(250);
 
@@ -163,16 +165,16 @@ impl Leader {
         !self.flows.ready.is_empty() && self.may(Work::WorkflowTurn)
     }
 
-    pub(super) fn give_turns(&mut self, is_passing_on: bool, until: Moment) {
+    pub(super) fn give_turns(&mut self, is_passing_on: bool) {
         if !self.has_turns() {
             return;
         }
 
         // The results of further attempts could not be kept.
         let may_begin = !is_passing_on && self.may(Work::WorkflowStep);
-        let mut is_first = true;
+        let until = self.now() + TURNS_WITHIN;
         while self.has_turns()
-            && (std::mem::take(&mut is_first) || self.now() < until)
+            && self.now() < until
             && let Some(id) = self.flows.ready.pop_front()
         {
             let Some(mut active) = self.flows.active.remove(&id) else { continue };

@@ -33,6 +33,12 @@ const RUNNING_MAX: usize = 256;
 const PAGE_ROWS: usize = 16;
 const ROUND_ROWS_MAX: usize = 512;
 
+/// Each request lets so many timers start without any budget, because the runs and timers that calls cause must keep up
+/// with those calls.
+const CREDIT_OF_A_REQUEST: usize = 2;
+const CREDIT_MAX: usize = 64;
+/// The methods of timers run within a round, so even with credit the rest waits after this time.
+const CREDIT_WITHIN: Duration = Duration::from_millis(20);
 /// A deletion removes the timers of its key in one entry.
 const DELETED_TIMERS_MAX: usize = 10_000;
 const FAILED_BEAT_PAUSE_MS: u64 = 1000;
@@ -92,6 +98,9 @@ pub(super) struct Jobs {
     may_resume: bool,
     /// The last round has left due rows for the next one.
     has_more: bool,
+    credit: usize,
+    /// This round has started timers beyond that.
+    pub(super) is_beyond_credit: bool,
     /// The results that wait for the snapshot of a backup.
     held: Vec<(Address, Job, Attempted)>,
 }
@@ -114,7 +123,17 @@ impl Jobs {
             may_resume,
             has_more,
             held,
+            credit: 0,
+            is_beyond_credit: false,
         }
+    }
+
+    pub(super) fn has_due_timers(&self, now_ms: u64) -> bool {
+        self.later.due_ms <= now_ms || self.skipped.keys().any(|(_, kind)| *kind == DUE)
+    }
+
+    pub(super) fn note_request(&mut self) {
+        self.credit = CREDIT_MAX.min(self.credit + CREDIT_OF_A_REQUEST);
     }
 
     pub(super) fn take_has_more(&mut self) -> bool {
@@ -312,6 +331,20 @@ impl Leader {
         kinds.into_iter().try_for_each(|kind| self.start_due(kind, now_ms, until))
     }
 
+    /// Counts the start of a job. Returns whether it should wait for the next round instead.
+    fn has_to_pause(&mut self, kind: u8, until: Moment) -> bool {
+        if kind != DUE {
+            return false;
+        }
+        if self.jobs.credit > 0 {
+            self.jobs.credit -= 1;
+            return self.now() > until + CREDIT_WITHIN;
+        }
+
+        self.jobs.is_beyond_credit = true;
+        self.now() > until
+    }
+
     fn start_due(&mut self, kind: u8, now_ms: u64, until: Moment) -> Result<(), EntityError> {
         let cursor = self.jobs.cursor(kind);
         if now_ms < cursor.due_ms {
@@ -320,7 +353,8 @@ impl Leader {
 
         let range = rows::between(cursor.row.clone().max(join(&[&[kind]])), join(&[&[kind + 1]]));
         cursor.due_ms = now_ms + RESCAN_AFTER_MS;
-        let rows_max = if kind == DUE && self.now() > until { 1 } else { ROUND_ROWS_MAX };
+        let rows_max =
+            if kind == DUE && self.now() > until { self.jobs.credit.max(1) } else { ROUND_ROWS_MAX };
         let (mut found, mut next_ms) = (Vec::new(), u64::MAX);
         self.pending.stored.scan(&range, |index, _| {
             let due_ms = due(index).map_or(0, |(due_ms, _)| due_ms);
@@ -333,7 +367,7 @@ impl Leader {
         })?;
 
         for (number, index) in found.into_iter().enumerate() {
-            if self.jobs.shares.is_full() || number > 0 && kind == DUE && self.now() > until {
+            if self.jobs.shares.is_full() || self.has_to_pause(kind, until) && number > 0 {
                 next_ms = 0;
                 break;
             }
@@ -362,7 +396,7 @@ impl Leader {
             if self.jobs.shares.is_full() {
                 return;
             }
-            if number > 0 && kind == DUE && self.now() > until {
+            if self.has_to_pause(kind, until) && number > 0 {
                 return (self.jobs.may_resume, self.jobs.has_more) = (true, true);
             }
             if let Err(error) = self.resume(account, kind, until) {
@@ -390,7 +424,7 @@ impl Leader {
                     return Ok(());
                 }
                 first = join(&[index, &[0]]);
-                if kind == DUE && self.now() > until {
+                if self.has_to_pause(kind, until) {
                     break 'round;
                 }
             }

@@ -186,7 +186,7 @@ impl Pending {
             let rows = [&address.state()[..], &address.newest_event(), &[RESTORE], STANDBY, CLOSED];
             rows.iter().any(|row| self.unstored(row).is_some()) && !planted(Mutant::ReadPastOwnWrites)
         };
-        if !self.is_pipelined || depends_on_writes() {
+        if !self.is_pipelined || !self.batches.is_empty() && depends_on_writes() {
             return self.reply(reply, answer);
         }
 

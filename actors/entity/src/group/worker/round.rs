@@ -319,6 +319,10 @@ impl GroupWorker {
     /// Lets the rest of a round wait for its own sync, or else for the last earlier one.
     fn await_sync(&mut self, round: Round) {
         let is_synced = self.syncing.is_empty() && !round.needs_sync || planted(Mutant::SkipSync);
+        if is_synced && !round.needs_sync && round.dropped.is_empty() && round.replies.is_empty() {
+            return self.send(round.gone);
+        }
+
         let groups = if round.needs_sync { round.groups } else { BTreeSet::new() };
         let earlier = self.syncing.pop_back_if(|_| !round.needs_sync);
         let mut syncing = earlier.unwrap_or(Syncing {
