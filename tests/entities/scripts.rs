@@ -155,6 +155,22 @@ fn a_read_waits_only_for_the_writes_of_its_key() {
 }
 
 #[test]
+fn a_rebuilt_node_waits_for_its_seeds() {
+    passes(3, async |cluster| {
+        change(&cluster, 1, 7).await;
+        cluster.world().machine(3).wipe(&cluster.world().around, false).await;
+        cut(&cluster, 3, &[1, 2]);
+        cluster.world().start(3);
+        pause(5000).await;
+        heal(&cluster).await;
+
+        kill(&cluster, 1).await;
+        assert_eq!(tokens(&cluster, 3).await, Ok(vec![7]));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
 fn a_late_call_is_unknown() {
     finds(Mutant::RefuseAfterProposal, 3, async |cluster| {
         voters(&cluster).await;

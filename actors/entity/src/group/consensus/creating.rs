@@ -89,8 +89,10 @@ impl Consensus {
 
     /// Whether the groups are about to be created, or to be fetched from another member.
     pub(super) fn expects_creation(&self, state: &ClusterState) -> bool {
+        // Until its seed answers, a rebuilt node is the only member of its state. It must not take the groups for lost.
         let members = admitted(state);
         members.contains(&self.local.node.id)
+            && !self.local.node.is_outside()
             && (members.len() > 1 || self.local.may_have_forgotten() || locked(&self.creating).is_wanted)
     }
 
