@@ -5,9 +5,11 @@
 use super::commit_file::LastCommitFile;
 use super::in_memory::is_in_memory;
 use super::queue::Queue;
-use super::syncer::Syncer;
+use super::shard::Shard;
+use super::syncer::{Syncer, WhenSynced};
+use super::unannounced::{Announcement, Unannounced};
 use super::watch::DiskWatch;
-use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
+use super::{COMMIT_NUMBER_KEY, Committed, Done, Durability, Entry, Shared};
 use bytes::Bytes;
 use ringwork_core::module::store::{AfterCommit, HeldBack, OpenTree, Store, StoreError, Write};
 use ringwork_platform::telemetry::Telemetry;
@@ -41,6 +43,20 @@ pub(super) struct Left {
 }
 
 impl Left {
+    /// Runs a submitter's callback, or leaves it to its shard.
+    fn notify(
+        &mut self,
+        shared: &Shared,
+        submitter: (Done, Option<Arc<Shard>>),
+        result: Result<Committed, StoreError>,
+    ) {
+        let (done, shard) = submitter;
+        match if let Some(shard) = shard { shard.queue((done, result)) } else { Err((done, result)) } {
+            Ok(sleeper) => self.sleepers.extend(sleeper),
+            Err(callback) => shared.call(callback),
+        }
+    }
+
     fn wake(&mut self) {
         self.sleepers.drain(..).for_each(Waker::wake);
     }
@@ -50,6 +66,15 @@ impl Drop for Left {
     fn drop(&mut self) {
         self.wake();
         self.of_store.drain(..).for_each(|rest| rest());
+    }
+}
+
+/// Wakes the storage thread after a sync, also after a failed one, which only drops its callbacks.
+struct CallWhenDropped(Arc<Queue>);
+
+impl Drop for CallWhenDropped {
+    fn drop(&mut self) {
+        self.0.call();
     }
 }
 
@@ -65,6 +90,7 @@ pub(super) struct Committer {
     telemetry: Arc<Telemetry>,
     commit_file: Option<LastCommitFile>,
     syncer: Option<Syncer>,
+    unannounced: Unannounced,
     /// A commit may not be on the disk yet.
     unsynced: bool,
     /// No sync has begun since the last commit.
@@ -101,6 +127,7 @@ impl Committer {
             telemetry,
             commit_file,
             syncer: None,
+            unannounced: Unannounced::default(),
             unsynced: false,
             needs_sync: false,
             owes_sync: false,
@@ -129,6 +156,11 @@ impl Committer {
 
     pub(super) fn needs_sync(&self) -> bool {
         self.needs_sync
+    }
+
+    /// Whether no sync is due, and no submitter waits for one.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.needs_sync && self.unannounced.is_empty()
     }
 
     /// Takes all entries for a commit by a shard; see [`Queue::take_little`]. Also returns `None` if the engine might
@@ -192,12 +224,33 @@ impl Committer {
                 self.fail(shared, error);
             }
         }
+        self.announce(shared);
+    }
+
+    /// Notifies the submitters that have waited for a sync on the other thread.
+    fn announce(&mut self, shared: &Shared) {
+        if self.unannounced.is_empty() {
+            return;
+        }
+        let synced_commit = shared.disk.synced_commit.load(Ordering::Relaxed);
+        if synced_commit == self.number {
+            self.note_all_synced();
+        }
+
+        while let Some((announcement, result)) = self.unannounced.pop(synced_commit, self.broken.as_ref()) {
+            shared.waiting.remove(announcement.writes, announcement.bytes);
+            for submitter in announcement.submitters {
+                self.left.notify(shared, submitter, result.clone());
+            }
+        }
     }
 
     /// Commits the entries in as few batches as the limits allow.
     pub(super) fn commit_all(&mut self, shared: &Shared, mut entries: Vec<Entry>) {
         let mut entries = entries.as_mut_slice();
         while !entries.is_empty() {
+            // Replies to earlier commits must not wait for this one, which the engine may hold up.
+            self.announce(shared);
             self.left.wake();
             let count = self.commit(shared, entries);
             entries = &mut entries[count..];
@@ -223,22 +276,49 @@ impl Committer {
         sync |= is_acknowledged && syncs_always;
         self.owes_sync |= is_acknowledged && !writes.is_empty();
 
+        // A quick sync costs less here than the wake-ups of another thread.
+        let syncs_beside =
+            sync && self.syncer.as_ref().is_some_and(Syncer::has_thread) && !shared.disk.has_quick_syncs();
         let count = writes.len();
-        let result = shared.disk.commits.run(|| self.apply(shared, &mut writes, sync));
-        shared.waiting.writes.fetch_sub(count, Ordering::Relaxed);
-        shared.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let result = shared.disk.commits.run(|| self.apply(shared, &mut writes, sync && !syncs_beside));
+        self.announce(shared);
+        let result = result.map(|()| Committed { durable: !self.unsynced });
 
-        for Entry { done, shard, .. } in &mut entries[..taken] {
-            let Some(callback) = done.take().map(|done| (done, result.clone())) else { continue };
-            match if let Some(shard) = shard { shard.queue(callback) } else { Err(callback) } {
-                Ok(sleeper) => self.left.sleepers.extend(sleeper),
-                Err(callback) => shared.call(callback),
+        let awaits_sync = syncs_beside && self.unsynced;
+        let is_postponed = awaits_sync || !self.unannounced.is_empty();
+        debug_assert!(result.is_ok() || !is_postponed, "after a failure nobody waits");
+        if !is_postponed || !is_acknowledged {
+            shared.waiting.remove(count, bytes);
+        }
+
+        // A staged write promises nothing until its own sync, so it passes those that wait.
+        let mut postponed = Vec::new();
+        for entry in &mut entries[..taken] {
+            let Some(submitter) = entry.done.take().map(|done| (done, entry.shard.take())) else { continue };
+            if is_postponed && entry.staged.is_none() {
+                postponed.push(submitter);
+            } else {
+                self.left.notify(shared, submitter, result.clone());
             }
         }
 
+        if is_postponed && is_acknowledged {
+            self.unannounced.push(Announcement {
+                commit: self.number,
+                needs_sync: awaits_sync,
+                submitters: postponed,
+                writes: count,
+                bytes,
+            });
+        }
+
         // Only now, so that a submitter hears of the write before the sync.
-        let mut waiting =
-            entries[..taken].iter_mut().filter_map(|entry| entry.staged.take()?.when_synced).peekable();
+        let call_thread = awaits_sync.then(|| -> WhenSynced {
+            let call = CallWhenDropped(shared.queue.clone());
+            Box::new(move || drop(call))
+        });
+        let of_staged = entries[..taken].iter_mut().filter_map(|entry| entry.staged.take()?.when_synced);
+        let mut waiting = of_staged.chain(call_thread).peekable();
         if result.is_ok()
             && let Some(syncer) = &self.syncer
         {
@@ -252,12 +332,7 @@ impl Committer {
         taken
     }
 
-    fn apply(
-        &mut self,
-        shared: &Shared,
-        writes: &mut Vec<Write>,
-        sync: bool,
-    ) -> Result<Committed, StoreError> {
+    fn apply(&mut self, shared: &Shared, writes: &mut Vec<Write>, sync: bool) -> Result<(), StoreError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
@@ -300,7 +375,7 @@ impl Committer {
         if !self.unsynced || self.durability != Durability::Sync {
             shared.acknowledged.store(self.number, Ordering::Relaxed);
         }
-        Ok(Committed { durable: !self.unsynced })
+        Ok(())
     }
 
     fn sync(&mut self, shared: &Shared) {
@@ -310,8 +385,7 @@ impl Committer {
         let begun = self.clock.moment();
         match self.store.sync() {
             Ok(()) => {
-                (self.unsynced, self.needs_sync, self.owes_sync) = (false, false, false);
-                self.synced_at = self.clock.moment();
+                self.note_all_synced();
                 shared.disk.note_sync_through(
                     self.number,
                     self.synced_at.saturating_sub(begun) + self.store.simulated_delay(),
@@ -321,6 +395,11 @@ impl Committer {
                 self.fail(shared, error);
             }
         }
+    }
+
+    fn note_all_synced(&mut self) {
+        (self.unsynced, self.needs_sync, self.owes_sync) = (false, false, false);
+        self.synced_at = self.clock.moment();
     }
 
     pub(super) fn fail(&mut self, shared: &Shared, error: StoreError) -> StoreError {

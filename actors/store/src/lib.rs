@@ -4,9 +4,10 @@
 //!
 //! This module decides which thread commits, and when. A reply leaves only after what it promises has been done. A
 //! shard whose turns have written little commits that itself, after all other work that is ready. That saves a wake-up
-//! of another thread, which costs more than the commit. The storage thread does everything that may take long: syncs
-//! that a reply waits for, large batches, and for a while all commits after one that took long. This module does not
-//! know vnodes: each submission has a callback for the result.
+//! of another thread, which costs more than the commit. The storage thread does everything that may take long:
+//! commits that need a sync, large batches, and for a while all commits after one that took long. Unless syncs are
+//! quick, they run on a thread of their own while commits go on. This module does not know vnodes: each submission has
+//! a callback for the result.
 //!
 //! Each batch also stores the number of the commit. A small file beside the database contains the number of the last
 //! commit. So a start detects whether the engine has silently cut the end of a damaged journal.
@@ -28,6 +29,7 @@ pub mod refills;
 mod shard;
 pub mod start_error;
 mod syncer;
+mod unannounced;
 pub mod unverified;
 mod watch;
 
@@ -123,7 +125,7 @@ struct Staged {
 pub struct Storage(Arc<Shared>);
 
 struct Shared {
-    queue: Queue,
+    queue: Arc<Queue>,
     waiting: Gauge,
     limits: QueueLimits,
     /// Wakes a committer that runs as a task.
@@ -209,8 +211,7 @@ impl Shared {
 
         let committer = &mut state.committer;
         committer.do_duties(self);
-        let ends =
-            self.may_end.load(Ordering::Relaxed) && !committer.needs_sync() && self.queue.end_if_empty();
+        let ends = self.may_end.load(Ordering::Relaxed) && committer.is_idle() && self.queue.end_if_empty();
         let pause = committer.time_to_next_duty();
 
         let is_wanted = self.release(locked);
@@ -319,6 +320,13 @@ struct Gauge {
     bytes: AtomicUsize,
 }
 
+impl Gauge {
+    fn remove(&self, writes: usize, bytes: usize) {
+        self.writes.fetch_sub(writes, Ordering::Relaxed);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
 impl Storage {
     /// Starts committing to `store`: on a thread and the shards, or in a task of the current thread with
     /// `Placement::Here`. `commit_file` records the number of each commit that survives the end of this process.
@@ -347,7 +355,7 @@ impl Storage {
         committer.start_syncer(disk.clone(), as_task).map_err(no_thread)?;
 
         let shared = Arc::new(Shared {
-            queue: Queue::default(),
+            queue: Arc::default(),
             waiting: Gauge::default(),
             limits,
             wake: as_task.then(Notify::new),

@@ -233,6 +233,50 @@ async fn staged_writes_go_on_during_a_sync_and_do_not_count_as_synced_by_it() {
 }
 
 #[tokio::test]
+async fn commits_go_on_while_an_acknowledgement_waits_for_its_sync() {
+    let (end_sync, ends) = crossbeam_channel::bounded(0);
+    let under_lock = Arc::new(AtomicU64::new(0));
+    let store = SyncsSlowly(MemoryStore::new(), ends, under_lock.clone());
+    let (storage, tree) = start(store, Durability::Os, Clock::system());
+    let writes = |count| Vec::from_iter((0..count).map(|_| Write { tree, key: "key".into(), value: None }));
+
+    // This also shows that all earlier writes are committed.
+    let write_staged = async || {
+        let (written, is_written) = oneshot::channel();
+        storage.submit_staged(writes(1), || _ = written.send(()), None);
+        tokio::time::timeout(Duration::from_secs(30), is_written).await.unwrap().unwrap();
+    };
+    let (notify, mut notified) = tokio::sync::mpsc::unbounded_channel();
+    let write = async |name: &'static str, count, sync| {
+        let notify = notify.clone();
+        storage.submit(writes(count), sync, move |result| {
+            let _ = notify.send((name, result.ok().map(|committed| committed.durable)));
+        });
+        write_staged().await;
+    };
+
+    write("first", 1, true).await;
+    while storage.0.telemetry.storage_syncs.value() == 0 {
+        tokio::task::yield_now().await;
+    }
+    write("unsynced", 100, false).await;
+    write("during the sync", 1, true).await;
+    assert!(notified.try_recv().is_err(), "notifications keep their order");
+    assert!(!storage.has_room(), "their writes count toward the limit");
+
+    end_sync.send_timeout(Ok(()), Duration::from_secs(30)).unwrap();
+    assert_eq!(notified.recv().await, Some(("first", Some(true))));
+    assert_eq!(notified.recv().await, Some(("unsynced", Some(false))));
+    write_staged().await;
+    assert!(notified.try_recv().is_err() && storage.has_room());
+
+    let error = StoreError::Broken("planted".to_owned());
+    end_sync.send_timeout(Err(error), Duration::from_secs(30)).unwrap();
+    assert_eq!(notified.recv().await, Some(("during the sync", None)));
+    assert_eq!(under_lock.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
 async fn commits_wait_only_for_a_late_sync() {
     let (end_sync, ends) = crossbeam_channel::bounded(0);
     let (now, awaited) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));

@@ -133,6 +133,30 @@ fn a_queue_does_not_walk_what_was_taken_from_it() {
 }
 
 #[test]
+fn scans_stay_right_beyond_the_limits_of_gaps() {
+    let compare_all = |aged: &Aged| {
+        for direction in [Direction::Ascending, Direction::Descending] {
+            compare(&*aged.keyspace, &aged.model, &KeyRange::all(), direction, usize::MAX);
+        }
+    };
+    let mut aged = Aged::new();
+    aged.write(0..80_000, Some(key(0)));
+    aged.flush();
+
+    // These are more gaps than a keyspace remembers.
+    (0..2000).for_each(|run| aged.write(run * 40 + 1..run * 40 + 40, None));
+    aged.flush();
+    compare_all(&aged);
+
+    // Now there is one, and a flush brings more rows into it than it is split at.
+    aged.write(0..80_000, None);
+    compare_all(&aged);
+    (0..1000).for_each(|run| aged.write(run * 80 + 7..run * 80 + 8, Some(key(1))));
+    aged.flush();
+    compare_all(&aged);
+}
+
+#[test]
 fn only_rows_in_tables_get_tombstones() {
     let mut aged = Aged::new();
     aged.write(0..10, Some(key(0)));
