@@ -21,7 +21,7 @@ mod routes;
 mod skipping;
 mod watch_notifications;
 
-use max_register::{Ask, Highest, MaxRegister, MaxRegisterReply};
+use max_register::{Ask, Highest, MaxRegister, MaxRegisterReply, SWEEPS};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::store::Store;
 use ringwork_core::module::store::memory::MemoryStore;
@@ -323,6 +323,21 @@ fn a_panic_on_the_pool_refuses_the_request_and_the_pool_keeps_working() {
         }
         let read = register.key(b"k2").read(Ask::GetOnThePool("k2".into())).await.unwrap();
         assert_eq!(read, Ok(complete(MaxRegisterReply::Number(5))));
+        stop(node).await;
+    });
+}
+
+#[test]
+fn a_long_read_does_not_wait_behind_sweeps() {
+    run(async {
+        let (node, register) = start(options(Placement::Own(2), Arc::new(MemoryStore::new()))).await;
+        let sweeps = 2 * NodeLimits::default().pool_threads as u64;
+        register.key(b"k2").run(Ask::ScheduleSweeps(sweeps)).await.unwrap();
+        eventually("the sweeps are offloaded", async || SWEEPS.load(Ordering::SeqCst) == sweeps).await;
+
+        let read = register.key(b"k2").read(Ask::GetOnThePool("k2".into())).await.unwrap();
+        SWEEPS.store(0, Ordering::SeqCst);
+        assert_eq!(read, Ok(complete(MaxRegisterReply::Number(0))));
         stop(node).await;
     });
 }

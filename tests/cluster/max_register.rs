@@ -7,7 +7,9 @@ use ringwork_core::module::question::EveryItem;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Turn, Vnode};
 use ringwork_core::wire::Wire;
+use ringwork_test_support::wait::wait_until;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{ThreadId, current};
 use std::time::Duration;
 
@@ -91,7 +93,13 @@ pub(crate) enum Ask {
     Later(u64),
     /// The same, and counts those that were accepted.
     TryLater(u64),
+    /// Schedules so many commands that offload work, which goes on while [`SWEEPS`] is above 0.
+    ScheduleSweeps(u64),
+    Sweep,
 }
+
+/// The number of sweeps that have been offloaded. A test sets it to 0 to end them.
+pub(crate) static SWEEPS: AtomicU64 = AtomicU64::new(0);
 
 impl Wire for Ask {
     const VERSION: u16 = 1;
@@ -202,6 +210,17 @@ impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
             Ask::TryLater(count) => {
                 let accepted = (0..count).filter(|_| turn.try_later(Duration::from_secs(3600), Ask::Panic));
                 Ok(Outcome::Reply(MaxRegisterReply::Number(accepted.count() as u64)))
+            }
+            Ask::ScheduleSweeps(count) => {
+                (0..count).for_each(|_| turn.later(Duration::ZERO, Ask::Sweep));
+                Ok(Outcome::Reply(MaxRegisterReply::Number(count)))
+            }
+            Ask::Sweep => {
+                SWEEPS.fetch_add(1, Ordering::SeqCst);
+                Ok(Outcome::Offload(Box::new(|_| {
+                    wait_until("the test ends the sweeps", || SWEEPS.load(Ordering::SeqCst) == 0);
+                    Ok(After::Reply(MaxRegisterReply::Number(0)))
+                })))
             }
             Ask::Panic => panic!("planted"),
             Ask::PanicAfterWriting(name) => {

@@ -56,6 +56,7 @@ DISK_FACTOR_MAX, DISK_SPARE_BYTES = 2, 512 * 2**20
 # An order stays for ever. Its size is an allowance for its state, its term in the history, and its receipts.
 MESSAGE_BYTES, ORDER_BYTES, KEPT_MESSAGES = 8000, 500, 100
 CLIENTS, ITEMS, STEP_SECONDS, DAY_SECONDS, PATIENCE_SECONDS = 24, 50, 20, 24 * 3600, 120
+READ_MESSAGES = 5
 MODULES = ["shop", "chat"]
 
 
@@ -127,8 +128,16 @@ class Client:
         self.insist(f"/chat/users/{self.user()}/messages", {"text": text()})
 
     def read(self) -> None:
-        page = self.insist(f"/chat/users/{self.user()}/messages?limit=5").json()
-        require(len(page["messages"]) == 5, f"{page['user']} has lost messages")
+        self.require_messages(self.user(), READ_MESSAGES)
+
+    def require_messages(self, user: str, count: int) -> None:
+        """A page is short if only one of its replicas has expired messages yet, so this follows `next`."""
+        after = ""
+        while count > 0:
+            page = self.insist(f"/chat/users/{user}/messages?limit={count}{after}").json()
+            count -= len(page["messages"])
+            require(count <= 0 or page["next"], f"{user} lacks {count} messages")
+            after = f"&after={page['next']}"
 
     def last_order(self) -> str:
         return f"/orders/{self.name}-{self.orders}"
@@ -280,6 +289,9 @@ class Soak:
 
         end = begun + self.arguments.days * DAY_SECONDS
         wait_until("the nodes follow their clocks", lambda: self.clients[0].time_of_cluster() >= end, pause=1)
+        for user in range(self.users):
+            self.clients[user % CLIENTS].require_messages(f"u{user}", KEPT_MESSAGES)
+
         done, retries = sum(client.done for client in self.clients), sum(client.retries for client in self.clients)
         print(f"{done} operations in {self.arguments.days:g} days, with {retries} retries after 503 or 504")
         return tenths

@@ -24,6 +24,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const LOST_AFTER_SWEEPS: u32 = 10;
 /// The cost of visiting a user, in rows: two look-ups and two seeks.
 const ROWS_PER_USER: u64 = 4;
+/// Counting a message reads its text, and so many bytes of that cost as much as a row.
+const BYTES_LIKE_A_ROW: usize = 64;
 
 /// The position where a scan continues.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -191,7 +193,7 @@ pub(crate) fn find_expired(
             };
             let cut = matches!(by_count, Counted::Cut);
             if let Some(through) = through {
-                newest_first(read, &user, mark, through, &mut |_| {
+                newest_first(read, &user, mark, through, &mut |_, _| {
                     expired_rows += 1;
                     if expired_rows < REMOVED_ROWS_MAX { Flow::Continue(()) } else { Flow::Break(()) }
                 })?;
@@ -230,30 +232,30 @@ fn older_than(
 ) -> Result<Option<MessageId>, StoreError> {
     let Some(last) = MessageId::at_ms(cutoff_ms).previous() else { return Ok(None) };
     let mut found = None;
-    newest_first(read, user, mark, last, &mut |id| {
+    newest_first(read, user, mark, last, &mut |id, _| {
         found = Some(id);
         Flow::Break(())
     })?;
     Ok(found)
 }
 
+/// Visits the id of each message, and the size of its row.
 fn newest_first(
     read: &dyn Read,
     user: &str,
     after: Option<MessageId>,
     through: MessageId,
-    visit: &mut dyn FnMut(MessageId) -> Flow,
+    visit: &mut dyn FnMut(MessageId, usize) -> Flow,
 ) -> Result<(), StoreError> {
     let prefix = layout::user_prefix(user).len();
     let range = layout::message_range(user, after, through);
-    read.scan(
-        &range,
-        Direction::Descending,
-        &mut |key, _| match key.get(prefix..).and_then(layout::parse_row) {
-            Some(Row::Message { id, .. }) => visit(id),
-            _ => Flow::Continue(()),
-        },
-    )
+    read.scan(&range, Direction::Descending, &mut |key, value| match key
+        .get(prefix..)
+        .and_then(layout::parse_row)
+    {
+        Some(Row::Message { id, .. }) => visit(id, value.len()),
+        _ => Flow::Continue(()),
+    })
 }
 
 /// Counts the messages of a log from the newest one. For a long log this takes several runs.
@@ -282,7 +284,7 @@ impl Counting<'_> {
         let mut counted = Counted::Through(None);
         // At least one row, so that every run makes progress.
         let mut visited = 0;
-        newest_first(read, user, after, last, &mut |id| {
+        newest_first(read, user, after, last, &mut |id, bytes| {
             if self.position.counted >= self.keep {
                 counted = Counted::Through(Some(id));
                 return Flow::Break(());
@@ -292,7 +294,7 @@ impl Counting<'_> {
                 return Flow::Break(());
             }
             visited += 1;
-            *self.left = self.left.saturating_sub(1);
+            *self.left = self.left.saturating_sub(1 + (bytes / BYTES_LIKE_A_ROW) as u64);
             self.position.counted += 1;
             self.position.below = Some(id);
             Flow::Continue(())

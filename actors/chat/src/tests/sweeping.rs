@@ -153,6 +153,22 @@ fn a_scan_in_small_steps_finds_what_one_great_scan_finds() {
 }
 
 #[test]
+fn a_scan_of_long_messages_ends_sooner() {
+    let ends_at_once = |text: &str| {
+        let config = config(None, Some(100));
+        let mut harness = Harness::with(config.clone(), 1);
+        for n in 1..=20 {
+            harness.merge(message(&first_user(true), id_at(n), text));
+        }
+        let snapshot = harness.keyspace.snapshot();
+        let (_, next) =
+            find_expired(&snapshot, &config, harness.place(), ScanPosition::default(), 200).unwrap();
+        next.is_none()
+    };
+    assert!(ends_at_once("x") && !ends_at_once(&"x".repeat(8000)));
+}
+
+#[test]
 fn a_log_longer_than_a_scan_expires_by_count() {
     let user = first_user(true);
     let mut harness = Harness::with(config(None, Some(25_000)), 1);

@@ -585,15 +585,19 @@ impl<V: Vnode> RunningVnode<V> {
             }
             service.replicate(changed);
 
+            let is_background = reply.is_background;
             let holder = Arc::new(std::sync::Mutex::new(Some(reply)));
             let inner = holder.clone();
-            let queued = spawner.on_pool(move || {
+            let job = move || {
                 let Some(reply) = take(&inner) else { return };
                 let mark = call.map(|call| Mark::set(call.borrowed(), Patience::OwnThread));
                 let result = catch_unwind(AssertUnwindSafe(|| work(&snapshot)));
                 drop(mark);
                 Self::finish_offloaded(result, reply, sync, reads, &me, &telemetry);
-            });
+            };
+
+            // All vnodes sweep at the same time. Index queries and long reads must not wait behind them.
+            let queued = if is_background { spawner.on_background(job) } else { spawner.on_pool(job) };
             if queued.is_err()
                 && let Some(reply) = take(&holder)
             {
