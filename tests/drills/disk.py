@@ -6,6 +6,7 @@ The program is examples/bank.rs, built with `--features entities`. Without the n
 - heal: under load, one node after the other is killed or loses power, and one of its files is damaged.
 - pairs: tables are damaged on two nodes of three at the same time.
 - syncs: counts the syncs of a first start, and times a join on slow disks.
+- logins: a user is removed while one node's disk hangs. That node must not go on serving the user.
 - scrub: measures the share of a loaded node's CPU that goes to checking ten million stored items, without a pause.
 
 Each client has keys of its own, and does not write a key again after an unknown outcome. So a read has one right answer,
@@ -40,10 +41,11 @@ from disk_clients import (
 )
 from disk_cluster import DELAY_AT, SYNCS_AT, Cluster, DiskNode, clock, overwrite
 from disk_damage import FILES, disturb, files_of
-from nodes import JSON, Failure, Node, wait_until
+from nodes import JSON, Failure, Node, create_certificates, form, wait_until
 
 SYNCS_MAX, SYNC_DELAY_MS, JOINED_WITHIN_SECONDS = 100, 120, 30
 SCRUBBED_ITEMS, SCRUB_SHARE_MAX = 10_000_000, 0.02
+HANG_MS = 600_000
 
 
 def heal(directory: Path, arguments: argparse.Namespace) -> None:
@@ -233,6 +235,30 @@ def syncs(directory: Path, arguments: argparse.Namespace) -> None:
             raise Failure("a limit is not kept")
 
 
+def logins(directory: Path, arguments: argparse.Namespace) -> None:
+    with Cluster(arguments.program, directory, ["cluster.ring_size=12"]) as cluster:
+        hosts = dict.fromkeys(("n1", "n2", "n3"), "127.0.0.1")
+        certificates = create_certificates(cluster, "certificates", hosts)
+        first, _, hanging = nodes = [DiskNode(cluster, name, None, certificates) for name in hosts]
+        form(nodes)
+
+        token = json.loads(first.run("user", "add", "ann", "--role", "writer", "--token", "--json"))["token"]
+
+        def status_of_put() -> int:
+            return hanging.ask("PUT", "/buckets/drill/keys/k", {}, {"authorization": f"Bearer {token}"}).status
+
+        wait_until("n3 serves the user", lambda: status_of_put() == 204, pause=0.5)
+        struct.pack_into("q", hanging.disk, DELAY_AT, HANG_MS)
+        first.run("user", "remove", "ann")
+
+        wait_until("n3 notices that its disk hangs", lambda: status_of_put() > 0 and not hanging.is_ready(), pause=0.5)
+        if (status := status_of_put()) != 503:
+            raise Failure(f"n3 answers {status} to a removed user")
+        hanging.must("GET", "/admin/status")
+        hanging.kill()
+        print("logins: a node whose disk hangs refuses a removed user, and still serves its operator")
+
+
 def cpu_seconds(node: Node) -> tuple[float, float]:
     """The CPU time of the thread that checks the tables, and of all threads."""
     threads = list(Path(f"/proc/{node.process.pid}/task").iterdir())
@@ -270,7 +296,7 @@ def scrub(directory: Path, arguments: argparse.Namespace) -> None:
             raise Failure("a limit is not kept")
 
 
-PARTS = {"heal": heal, "pairs": pairs, "syncs": syncs, "scrub": scrub}
+PARTS = {"heal": heal, "pairs": pairs, "syncs": syncs, "logins": logins, "scrub": scrub}
 
 
 def parse_arguments() -> argparse.Namespace:

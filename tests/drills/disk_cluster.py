@@ -32,8 +32,8 @@ def overwrite(path: Path, at: int, content: bytes) -> None:
 class DiskNode(Node):
     answer_seconds, command_seconds = 20, 180
 
-    def __init__(self, cluster: "Cluster", name: str, seed: Node | None) -> None:
-        super().__init__(cluster, name, cluster.settings, seed)
+    def __init__(self, cluster: "Cluster", name: str, seed: Node | None, certificates: Path | None = None) -> None:
+        super().__init__(cluster, name, cluster.settings, seed, certificates=certificates)
         self.boot_id, disk = self.data.with_suffix(".boot"), self.data.with_suffix(".disk")
         self.boot_id.write_text(f"{uuid.uuid4()}\n")
         self.own_environment = {"LD_PRELOAD": str(cluster.library), "DRILL_BOOT": str(self.boot_id), "DRILL_DISK": str(disk)}

@@ -2,6 +2,7 @@
 
 use awc::ws::{Frame, Message};
 use futures_util::{SinkExt, StreamExt};
+use ringwork_test_support::address::own_address;
 use ringwork_test_support::client::{Answer, Client, JSON, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -76,6 +77,16 @@ fn a_failed_call_changes_nothing() {
     );
     assert_eq!(node.ask("GET", "/probes/bob/count_at?other=a/%C3%A9", "").body, "1");
     assert_eq!(run(&node, "entities keys probes").unwrap(), "a/é\n");
+}
+
+#[test]
+fn a_node_that_waits_for_its_seed_does_not_say_that_there_are_no_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = launch(directory.path()).join(own_address()).spawn();
+    assert_eq!(node.wait_until_answers("/health/live"), None, "{}", node.log());
+
+    let refusal = run(&node, "entities keys probes").unwrap_err();
+    assert!(refusal.contains("in no cluster yet"), "{refusal}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::ChatState;
 use actix_web::body::MessageBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
-use actix_web::web::Payload;
+use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_chat::limits::{PAGE_MESSAGES_DEFAULT, PAGE_MESSAGES_MAX};
 use ringwork_chat::{
@@ -29,9 +29,8 @@ use ringwork_http::front::problem::Problem;
 use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
-use written::{Calendar, WRITTEN_BYTES, push_message, push_text};
+use written::{Calendar, WRITTEN_BYTES, push_message, push_sent, push_text};
 
 /// The maximum attempts to generate an id above the user's delete mark. A mark is at most five minutes ahead and is
 /// read before the retry, so the second attempt normally succeeds.
@@ -46,6 +45,7 @@ pub(super) struct SendBody {
     from: Option<String>,
 }
 
+// This describes the answer that `push_sent` writes.
 #[derive(Serialize, schemars::JsonSchema)]
 pub(super) struct Sent<'a> {
     id: String,
@@ -221,21 +221,28 @@ fn stored(id: MessageId, written: WriteResult<ChatReply>) -> Result<Stored, Prob
 }
 
 fn answer_send(state: &AppState, user: &str, Stored { id, written }: Stored) -> HttpResponse {
-    let mut location = Vec::with_capacity(WRITTEN_BYTES + user.len());
-    location.extend_from_slice(b"/chat/users/");
-    location.extend_from_slice(ringwork_http::percent::encode(user.as_bytes()).as_bytes());
-    location.extend_from_slice(b"/messages?");
+    // The header and the body share one allocation.
+    let mut bytes = Vec::with_capacity(2 * (WRITTEN_BYTES + user.len()));
+    bytes.extend_from_slice(b"/chat/users/");
+    bytes.extend_from_slice(ringwork_http::percent::encoded(user).as_bytes());
+    bytes.extend_from_slice(b"/messages?");
     // A page after the preceding id starts with this message. The smallest id has no predecessor.
     if let Some(below) = id.previous() {
-        [b"after=", &below.characters()[..], b"&"].iter().for_each(|part| location.extend_from_slice(part));
+        bytes.extend_from_slice(b"after=");
+        bytes.extend_from_slice(&below.characters());
+        bytes.push(b'&');
     }
-    location.extend_from_slice(b"limit=1");
+    bytes.extend_from_slice(b"limit=1");
+    let location_bytes = bytes.len();
 
-    let names: Vec<Arc<str>> = written.nodes.iter().map(|node| state.core.name_of(*node)).collect();
-    let nodes = names.iter().map(AsRef::as_ref).collect();
-    let sent = Sent { id: id.to_string(), user, acks: written.acks, nodes, alone: written.alone };
-    let mut response = json_answer(StatusCode::CREATED, serde_json::to_vec(&sent).unwrap_or_default());
-    if let Ok(value) = HeaderValue::from_bytes(&location) {
+    let ring = state.core.ring.load();
+    let nodes = written.nodes.iter().map(|node| ring.name(*node));
+    push_sent(&mut bytes, id, user, written.acks, nodes, written.alone);
+
+    let mut body = Bytes::from(bytes);
+    let location = body.split_to(location_bytes);
+    let mut response = json_answer(StatusCode::CREATED, body);
+    if let Ok(value) = HeaderValue::from_maybe_shared(location) {
         response.headers_mut().insert(LOCATION, value);
     }
     response

@@ -93,6 +93,7 @@ impl Wire for StoredMark {
 }
 
 /// The escaped form of a user's name, or of the beginning of one.
+#[inline]
 pub(crate) fn escaped(user: &[u8]) -> Vec<u8> {
     // Reserves space for the rest of most keys.
     let mut escaped = Vec::with_capacity(user.len() + 3 + ID_BYTES);
@@ -174,9 +175,10 @@ pub(crate) fn parse_row(rest: &[u8]) -> Option<Row<'_>> {
     }
 }
 
+#[inline]
 fn tagged(user: &str, tag: u8, rest: &[&[u8]]) -> Vec<u8> {
-    let mut key = user_prefix(user);
-    key.push(tag);
+    let mut key = escaped(user.as_bytes());
+    key.extend_from_slice(&[0, 0, tag]);
     for part in rest {
         key.extend_from_slice(part);
     }
@@ -196,7 +198,11 @@ pub(crate) fn alias_key(user: &str, alias: MessageId) -> Vec<u8> {
 }
 
 pub(crate) fn message_key(user: &str, id: MessageId, key: Option<&str>) -> Vec<u8> {
-    tagged(user, MESSAGE, &[&id.0, key.unwrap_or_default().as_bytes()])
+    let mut row = tagged(user, MESSAGE, &[&id.0]);
+    if let Some(key) = key {
+        row.extend_from_slice(key.as_bytes());
+    }
+    row
 }
 
 /// The message rows of a user from `after` (exclusive) to `through` (inclusive).

@@ -11,6 +11,26 @@ pub fn encode(bytes: &[u8]) -> String {
     Cow::from(percent_encode(bytes, RESERVED)).into_owned()
 }
 
+/// The same for a text. One that needs no change is not copied.
+#[doc(hidden)]
+pub fn encoded(text: &str) -> Cow<'_, str> {
+    if text.bytes().all(is_unreserved) { Cow::Borrowed(text) } else { Cow::Owned(encode(text.as_bytes())) }
+}
+
+/// Whether [`encode`] leaves a byte as it is.
+pub(crate) fn is_unreserved(byte: u8) -> bool {
+    static TABLE: [bool; 256] = {
+        let mut table = [false; 256];
+        let mut byte = 0u8;
+        while byte < 128 {
+            table[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
+            byte += 1;
+        }
+        table
+    };
+    TABLE[usize::from(byte)]
+}
+
 /// Whether each `%` is followed by two hexadecimal digits.
 pub fn is_valid(raw: &str) -> bool {
     let is_escape =

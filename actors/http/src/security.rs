@@ -3,10 +3,11 @@
 //! routes require.
 //!
 //! Reading order: `permission` (required permissions), `account` (users, roles and grants), `password` (hashing),
-//! `attempts` (login throttling), `proxies` (the address of a client), and the checks below.
+//! `attempts` (login throttling), `proxies` (the address of a client), `last_token` (a cache), and the checks below.
 
 pub mod account;
 pub(crate) mod attempts;
+pub(crate) mod last_token;
 pub mod password;
 pub mod permission;
 pub mod proxies;
@@ -21,6 +22,7 @@ use arc_swap::ArcSwap;
 use attempts::{Attempts, LogThrottle, Subject, network};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use last_token::LastToken;
 use permission::{Classify, Needed};
 use proxies::Proxies;
 use ringwork_cluster::context::metadata::PublishedMetadata;
@@ -290,6 +292,19 @@ impl Security {
         Decision::Made(self.counted(outcome, request.from))
     }
 
+    /// The login, if the header has a token with which [`Self::check`] would grant the request on a private connection.
+    pub(crate) fn granted_by_token(
+        &self,
+        last: &LastToken,
+        authorization: &[u8],
+        method: &Method,
+        path: &str,
+    ) -> Option<Login> {
+        let accounts = self.accounts.load();
+        let login = last.user(authorization, &accounts, || self.clock.wall_ms())?;
+        accounts.allow(&login.0, &self.needed(method, path)).then_some(login)
+    }
+
     /// The login, if [`Self::check`] would grant the request. No failure is counted.
     pub(crate) fn granted_at_once(&self, request: &AccessRequest) -> Option<Login> {
         match self.evaluate(request) {
@@ -346,21 +361,15 @@ impl Security {
         let Some(header) = &request.authorization else { return Decision::Made(Err(Denied::NoLogin)) };
         let accounts = self.accounts.load();
         let needed = || self.needed(&request.method, &request.path);
-        let of_token = |token: &str| accounts.of_token(token, self.clock.wall_ms());
         let by_token = |name: Option<&str>| {
             Decision::Made(name.map_or(Err(Denied::WrongLogin), |name| allowed(&accounts, name, needed())))
         };
 
-        match read_login(header) {
-            Some(Credentials::Token(token)) => by_token(of_token(&token)),
-            Some(Credentials::Password { name, password }) => {
-                // Clients that can only send a name and password send a token as the password.
-                if password.starts_with(password::TOKEN_PREFIX)
-                    && let Some(name) = of_token(&password)
-                {
-                    return by_token(Some(name));
-                }
-
+        let credentials = read_login(header);
+        let token = credentials.as_ref().and_then(Credentials::token);
+        let owner = token.and_then(|token| accounts.of_token(token, self.clock.wall_ms()));
+        match credentials {
+            Some(Credentials::Password { name, password }) if owner.is_none() => {
                 let (hash, from) = (accounts.password_of(&name), request.from);
                 let key = password::digest(
                     format!("{:?}", (&name, &password, &hash, from.map(network))).as_bytes(),
@@ -369,7 +378,7 @@ impl Security {
                 let needed = if is_own { Needed::login() } else { needed() };
                 Decision::Password(Box::new(PasswordCheck { name, password, key, hash, needed, from }))
             }
-            None => by_token(None),
+            _ => by_token(owner),
         }
     }
 
@@ -503,6 +512,18 @@ fn allowed(accounts: &Accounts, name: &str, needed: Needed) -> Result<Login, Den
 enum Credentials {
     Token(String),
     Password { name: String, password: String },
+}
+
+impl Credentials {
+    /// Clients that can only send a name and password send a token as the password.
+    fn token(&self) -> Option<&str> {
+        match self {
+            Self::Token(token) => Some(token),
+            Self::Password { password, .. } => {
+                password.starts_with(password::TOKEN_PREFIX).then_some(password)
+            }
+        }
+    }
 }
 
 /// Parses a login and discards the result. For fuzzing.

@@ -54,6 +54,26 @@ fn nodes_that_start_at_once_with_host_names_for_seeds_found_one_cluster() {
     assert_eq!(founders, 1);
 }
 
+/// It replaces its metadata when it joins, so an acknowledged change would be lost.
+#[test]
+fn a_node_that_waits_for_its_seed_changes_no_metadata() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Launch::new(&directory.path().join("data")).join(own_address()).spawn();
+    assert_eq!(node.wait_until_answers("/health/live"), None, "{}", node.log());
+
+    for (path, body) in [
+        ("/buckets/b/props", r#"{"props": {"allow_mult": true}}"#),
+        ("/admin/bucket-types/t", r#"{"props": {}}"#),
+        ("/search/index/books", "{}"),
+    ] {
+        wait_until("the change is refused", || {
+            let answer = node.ask("PUT", path, body);
+            assert!(answer.status >= 400, "{path}: {answer:?}");
+            answer.body.contains("waits to be taken into a cluster")
+        });
+    }
+}
+
 /// After a power outage, the first node in the seed list starts before the others, with an empty disk.
 #[test]
 fn a_node_that_founded_a_cluster_alone_joins_the_old_one_with_its_data() {

@@ -67,6 +67,35 @@ pub(crate) fn push_message(out: &mut Vec<u8>, item: &ChatItem, calendar: &mut Ca
     true
 }
 
+/// Appends the answer to a send, as [`Sent`](super::Sent) describes it.
+pub(super) fn push_sent(
+    out: &mut Vec<u8>,
+    id: MessageId,
+    user: &str,
+    acks: usize,
+    nodes: impl Iterator<Item: AsRef<str>>,
+    is_alone: bool,
+) {
+    out.extend_from_slice(b"{\"id\":\"");
+    out.extend_from_slice(&id.characters());
+    out.extend_from_slice(b"\",\"user\":");
+    push_text(out, user);
+    out.extend_from_slice(b",\"acks\":");
+    let _ = serde_json::to_writer(&mut *out, &acks);
+
+    out.extend_from_slice(b",\"nodes\":[");
+    for (number, node) in nodes.enumerate() {
+        out.extend((number > 0).then_some(b','));
+        push_text(out, node.as_ref());
+    }
+    out.push(b']');
+
+    if is_alone {
+        out.extend_from_slice(b",\"alone\":true");
+    }
+    out.push(b'}');
+}
+
 /// Appends a text as a JSON string.
 pub(super) fn push_text(out: &mut Vec<u8>, text: &str) {
     let needs_escape = |byte: u8| byte < 0x20 || byte == b'"' || byte == b'\\';
@@ -95,6 +124,19 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_answer_to_a_send_is_what_a_library_writes(
+            user: String, acks in 0..20usize, nodes in prop::collection::vec(any::<String>(), 0..4), alone: bool,
+        ) {
+            let id = MessageId::from_stamp(Stamp { time: HybridTime::at_ms(9), node: NodeId([7; 16]), boot: Boot(1) });
+            let mut out = Vec::new();
+            push_sent(&mut out, id, &user, acks, nodes.iter(), alone);
+
+            let nodes = nodes.iter().map(String::as_str).collect();
+            let sent = crate::messages::Sent { id: id.to_string(), user: &user, acks, nodes, alone };
+            prop_assert_eq!(out, serde_json::to_vec(&sent).unwrap());
+        }
+
         #[test]
         fn a_message_is_what_a_library_reads_back(
             messages in prop::collection::vec((any::<String>(), prop::option::of("\\PC{0,20}"), 0..1u64 << 48), 0..5),

@@ -222,6 +222,7 @@ impl MetadataManager {
         }
 
         self.keeping = true;
+        self.node.metadata.set_being_stored(true);
         let file = self.file.clone();
         let metadata = self.metadata.clone();
         let node = self.node.clone();
@@ -249,6 +250,7 @@ impl MetadataManager {
                     let newest = std::mem::replace(&mut manager.metadata, kept_metadata);
                     manager.copy_to_store();
                     manager.publish();
+                    manager.node.metadata.set_being_stored(false);
                     manager.run_callbacks(served, Ok(()));
 
                     // The newest metadata includes all of this, and knows what was removed meanwhile.

@@ -50,6 +50,7 @@ pub struct PublishedMetadata {
     settings: OnceLock<RunTimeSettings>,
     origin: Origin,
     confirmed: AtomicBool,
+    is_being_stored: AtomicBool,
     pub(super) record: PublishedRecord,
 }
 
@@ -64,6 +65,7 @@ impl PublishedMetadata {
             settings: OnceLock::new(),
             origin,
             confirmed: AtomicBool::new(false),
+            is_being_stored: AtomicBool::new(false),
         }
     }
 
@@ -76,6 +78,16 @@ impl PublishedMetadata {
     /// Until then it may not know that the cluster was secured, or that a user was removed.
     pub fn is_confirmed(&self) -> bool {
         self.confirmed.load(Ordering::Acquire)
+    }
+
+    /// Whether this node knows of a change that is not in force yet, because it is not on disk.
+    #[doc(hidden)]
+    pub fn is_being_stored(&self) -> bool {
+        self.is_being_stored.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_being_stored(&self, is_being_stored: bool) {
+        self.is_being_stored.store(is_being_stored, Ordering::Relaxed);
     }
 
     /// Whether the metadata is not confirmed, and of a copied or lost data directory.
@@ -169,6 +181,12 @@ fn boxed_change(
 }
 
 async fn change_under_lease(node: &NodeCore, change: Change) -> Result<Arc<Metadata>, AdministrationRefusal> {
+    // Such a node would be a majority by itself, and replace its metadata when it joins.
+    if node.is_outside() {
+        let detail = "this node waits to be taken into a cluster; ask a member, or wait until it is one";
+        return Err(AdministrationRefusal::new("not-a-member", detail));
+    }
+
     let lease = Lease::take(node).await?;
     catch_up(node).await;
 

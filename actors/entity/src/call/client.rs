@@ -181,7 +181,9 @@ fn digest(method: &str, user: Option<&str>, mut arguments: serde_json::Value) ->
     if let Some(fields) = arguments.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
-    Sha1::digest(serde_json::json!([method, user, arguments]).to_string()).into()
+
+    // Texts and JSON values can always be written. Receipts store the digest, so these bytes must not change.
+    Sha1::digest(serde_json::to_vec(&(method, user, arguments)).unwrap_or_default()).into()
 }
 
 /// `run_ms` is the time since the calling method has begun.

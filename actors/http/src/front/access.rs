@@ -1,13 +1,14 @@
 //! Applies the node's security to requests: which routes need a login, which certificates count, what a node refuses
 //! while it may not know the cluster's security settings, and when an open stream loses its access.
 
-use super::connection::Exchange;
+use super::connection::{Client, Exchange};
 use super::guest::{self, Guest};
 use super::plain::PlainRequest;
 use super::{AppState, Problem};
 use crate::security::permission::Needed;
 use crate::security::{AccessRequest, Decision, Denied, Login, Security};
 use crate::visitors::quota::Place;
+use actix_web::http::Method;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::{HttpMessage, HttpRequest, web};
 use ringwork_cluster::context::metadata::catch_up;
@@ -57,8 +58,11 @@ pub(super) fn is_for_operators(request: &HttpRequest) -> bool {
 pub fn is_locked(state: &AppState) -> bool {
     let (metadata, security) = (&state.core.metadata, &state.security);
     let has_certificate = || security.certificates().is_some_and(|own| own.current().is_some());
-    !metadata.is_confirmed()
-        && (metadata.is_lost() || has_certificate() && (metadata.is_in_doubt() || !security.is_required()))
+    if metadata.is_confirmed() {
+        // A change takes effect once it is stored. The one that waits for the disk may be the removal of a user.
+        return metadata.is_being_stored() && security.is_required() && state.core.is_disk_hung();
+    }
+    metadata.is_lost() || has_certificate() && (metadata.is_in_doubt() || !security.is_required())
 }
 
 /// Whether a certificate has lost its rights: it is revoked, or of a node that is no member.
@@ -88,9 +92,7 @@ pub(super) fn access_request(
         path: request.uri().path().to_owned(),
         authorization: request.headers().get(AUTHORIZATION).map(|login| login.as_bytes().to_vec()),
         from: state.security.client_address(request),
-        is_private: exchange
-            .map(Exchange::client)
-            .is_some_and(|client| client.is_encrypted.get() || client.is_local),
+        is_private: exchange.is_some_and(|exchange| exchange.client().is_private()),
         certificate: certificate(request, exchange).map(|shown| shown.details.clone()),
     }
 }
@@ -142,9 +144,10 @@ pub(super) async fn check(
     if changes_security && (is_checked || !metadata.is_confirmed())
         || has_certificate && !metadata.is_confirmed()
     {
-        catch_up(&state.core).await;
+        // Both are rare, and their futures are large.
+        Box::pin(catch_up(&state.core)).await;
         if is_change {
-            wait_confirmed(state).await;
+            Box::pin(wait_confirmed(state)).await;
         }
         if is_locked(state) || security.is_required() {
             log_in(state, request, exchange).await?;
@@ -175,22 +178,34 @@ pub(super) fn admit_plain(
     let may_be_for_guests = security.visitors().is_some_and(|visitors| {
         visitors.token_in(login).is_some() || visitors.routes.may_be_of_author(request.path)
     });
-    if !security.is_required() || logins.next().is_some() || may_be_for_guests {
+    if !security.is_required() || logins.next().is_some() || may_be_for_guests || is_locked(state) {
         return false;
     }
 
-    let forwarded = Vec::from_iter(request.headers.get_all("x-forwarded-for"));
     let client = exchange.client();
-    security.follow(&state.core.metadata);
-    request.user = security.granted_at_once(&AccessRequest {
-        method: request.method.clone(),
-        path: request.path.to_owned(),
-        authorization: Some(login.to_vec()),
-        from: peer.map(|peer| security.client_behind(peer.ip(), &forwarded)),
-        is_private: client.is_encrypted.get() || client.is_local,
-        certificate: None,
-    });
+    let by_password = || {
+        let forwarded = Vec::from_iter(request.headers.get_all("x-forwarded-for"));
+        security.granted_at_once(&AccessRequest {
+            method: request.method.clone(),
+            path: request.path.to_owned(),
+            authorization: Some(login.to_vec()),
+            from: peer.map(|peer| security.client_behind(peer.ip(), &forwarded)),
+            is_private: client.is_private(),
+            certificate: None,
+        })
+    };
+    request.user = by_token(state, client, login, &request.method, request.path).or_else(by_password);
     request.user.is_some()
+}
+
+/// The login of a request with a valid token that has the permission. This shortcut refuses nothing: with `None`, the
+/// full check decides.
+fn by_token(state: &AppState, client: &Client, header: &[u8], method: &Method, path: &str) -> Option<Login> {
+    state.security.follow(&state.core.metadata);
+    if !client.is_private() || is_locked(state) {
+        return None;
+    }
+    state.security.granted_by_token(&client.last_token, header, method, path)
 }
 
 /// Members report their metadata a moment after an exchange.
@@ -209,8 +224,16 @@ pub(super) async fn log_in(
     request: &HttpRequest,
     exchange: Option<&Exchange>,
 ) -> Result<(), Problem> {
-    let access = access_request(state, request, exchange);
-    let login = authenticate(state, &access, certificate(request, exchange)).await?;
+    let granted = exchange.zip(request.headers().get(AUTHORIZATION)).and_then(|(exchange, header)| {
+        by_token(state, exchange.client(), header.as_bytes(), request.method(), request.uri().path())
+    });
+    let login = match granted {
+        Some(login) => login,
+        None => {
+            let access = access_request(state, request, exchange);
+            Box::pin(authenticate(state, &access, certificate(request, exchange))).await?
+        }
+    };
     request.extensions_mut().insert(login);
     Ok(())
 }
@@ -232,7 +255,7 @@ pub(super) async fn authenticate(
     }
 
     security.follow(&state.core.metadata);
-    let has_others = || state.core.ring.load().state().members().count() > 1;
+    let has_others = || state.core.is_outside() || state.core.ring.load().state().members().count() > 1;
     // The accounts may still be on their way. A request without a login needs none of them.
     let needs_accounts = access.authorization.is_some() && access.certificate.is_none();
     if needs_accounts && security.may_lack_accounts() && has_others() {

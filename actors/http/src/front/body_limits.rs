@@ -1,6 +1,7 @@
 //! Bounds the body of a request whose handler reads it with actix-web's extractors, as an application's handlers do.
 //! The built-in routes use `input::body`, which has limits of its own.
 
+use super::connection::Exchange;
 use super::{AppState, Problem};
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::error::PayloadError;
@@ -38,6 +39,10 @@ impl BodyLimits {
         }
 
         let is_open = state.security.visitors().is_some_and(|it| it.routes.is_of_author(request.request()));
+        if !is_open && Exchange::has_whole_body(request.request()) {
+            return None;
+        }
+
         let bytes_max = if is_open { state.body_bytes_max } else { usize::MAX };
         let limits = Self(Rc::new(Cell::new(Verdict::Within)));
 

@@ -100,6 +100,12 @@ impl Exchange {
         request.conn_data::<Rc<Self>>().cloned().or_else(|| request.extensions().get().cloned())
     }
 
+    /// Whether the connection has read a request to its end before passing it on. It does so with all that it parses
+    /// itself, and only those have their exchange as an extension.
+    pub(super) fn has_whole_body(request: &HttpRequest) -> bool {
+        request.extensions().contains::<Rc<Self>>()
+    }
+
     /// Completes when the client has closed its side of the connection.
     pub(super) async fn until_ended(&self) {
         std::future::poll_fn(|context| {

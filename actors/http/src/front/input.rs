@@ -6,11 +6,13 @@ use super::problem::{Problem, quoted};
 use crate::percent;
 use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
-use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use actix_web::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue};
 use actix_web::web::{Bytes, BytesMut, Payload};
 use futures_util::StreamExt;
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal};
 use serde::de::DeserializeOwned;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 /// The maximum `timeout` of a request. Clients must implement longer waits themselves.
@@ -33,7 +35,10 @@ pub const QUORUM_PARAMETERS: [&str; 9] =
 
 /// The segment of the request's path at `position`, from 0, percent-decoded.
 pub fn path_segment(request: &HttpRequest, position: usize, name: &str) -> Result<String, Problem> {
-    let raw = request.uri().path().split('/').nth(position + 1).unwrap_or_default();
+    // For such short texts this is several times as fast as a pattern of one character.
+    let raw =
+        request.uri().path().as_bytes().split(|byte| *byte == b'/').nth(position + 1).unwrap_or_default();
+    let raw = str::from_utf8(raw).unwrap_or_default();
     percent_decode(raw, false)
         .map_err(|why| Problem::bad_request("bad-path", format!("the {name} in the path {why}")))
 }
@@ -103,8 +108,8 @@ impl Query {
         lists: &[&str],
     ) -> Result<Self, Problem> {
         let all = || known.iter().copied().flatten();
-        let raw = request.query_string();
         let mut found: Vec<(&'static str, String)> = Vec::new();
+        let Some(raw) = request.uri().query() else { return Ok(Self(found)) };
 
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -220,14 +225,20 @@ pub async fn body_with_room(
         return Err(too_large());
     }
 
-    let mut ends = std::pin::pin!(tokio::time::sleep(timeout));
+    // Most bodies have arrived with their head, and need no timer.
+    let mut timer = None;
+    let start_timer = || Box::pin(tokio::time::sleep(timeout));
     let (mut only, mut all) = (Bytes::new(), BytesMut::new());
     loop {
-        let next = tokio::select! {
-            biased;
-            next = payload.next() => next,
-            () = &mut ends => return Err(Problem::slow_body()),
-        };
+        let next = poll_fn(|context| match payload.poll_next_unpin(context) {
+            Poll::Ready(next) => Poll::Ready(Ok(next)),
+            Poll::Pending => timer
+                .get_or_insert_with(start_timer)
+                .as_mut()
+                .poll(context)
+                .map(|()| Err(Problem::slow_body())),
+        });
+        let next = next.await?;
         let Some(piece) = next else { break };
         let piece = piece.map_err(|error| broken_off(&error))?;
 
@@ -242,6 +253,7 @@ pub async fn body_with_room(
         if length > SMALL_BODY_BYTES {
             // Extend the deadline by the time that this piece takes on a slow network.
             let time = Duration::from_micros(piece.len() as u64 * 1_000_000 / BODY_BYTES_PER_SECOND_MIN);
+            let ends = timer.get_or_insert_with(start_timer);
             let later = ends.deadline() + time;
             ends.as_mut().reset(later);
         }
@@ -333,10 +345,13 @@ pub fn json<T: DeserializeOwned>(request: &HttpRequest, bytes: &[u8], example: &
 
 /// The text of a body, if it can be a JSON object.
 fn json_object<'a>(request: &HttpRequest, bytes: &'a [u8], example: &str) -> Result<&'a [u8], Problem> {
-    let announced = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let essence = announced.split(';').next().unwrap_or_default().trim();
+    let is_json = |announced: &HeaderValue| {
+        let essence = || announced.to_str().ok()?.split(';').next();
+        announced == "application/json"
+            || essence().is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json"))
+    };
     // A form on another site can send other content types without a CORS preflight.
-    if !essence.eq_ignore_ascii_case("application/json") {
+    if !request.headers().get(CONTENT_TYPE).is_some_and(is_json) {
         return Err(Problem::media_type());
     }
     if bytes.is_empty() {

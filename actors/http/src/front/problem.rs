@@ -156,9 +156,8 @@ impl Problem {
     /// 503: the node may not know the cluster's users and security settings.
     pub(crate) fn unconfirmed() -> Self {
         let detail = format!(
-            "this node has not reached another member since it started, so its users and security settings may be out \
-             of date. Start another member, or see \
-             docs/security.md{NOTHING_WRITTEN}"
+            "this node has not reached another member since it started, or its disk hangs, so its users and security \
+             settings may be out of date. Ask or start another member, or see docs/security.md{NOTHING_WRITTEN}"
         );
         let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "starting", "Not ready yet", detail);
         problem.retry_after_s = RETRY_AFTER_SECONDS;

@@ -2,7 +2,7 @@
 //! authentication.
 
 use super::password;
-use super::permission::{self, Needed, encode, includes};
+use super::permission::{self, Needed, encode, includes, including};
 use percent_encoding::percent_decode_str;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::{Metadata, Namespace, NamespaceName, Version};
@@ -257,9 +257,15 @@ impl Accounts {
             || self.by_name.contains_key(&format!("{ROLE_PREFIX}{role}"))
     }
 
+    /// The user who owns a token, and when it expires.
+    pub(super) fn token(&self, token: &str) -> Option<(&str, Option<u64>)> {
+        let (name, expires_ms) = self.by_token.get(&password::token_hash(token))?;
+        Some((name, *expires_ms))
+    }
+
     /// The user who owns a token that has not expired.
     pub(super) fn of_token(&self, token: &str, now_ms: u64) -> Option<&str> {
-        let (name, expires_ms) = self.by_token.get(&password::token_hash(token))?;
+        let (name, expires_ms) = self.token(token)?;
         expires_ms.is_none_or(|expires_ms| now_ms < expires_ms).then_some(name)
     }
 
@@ -297,9 +303,16 @@ impl Accounts {
     pub fn allow(&self, name: &str, needed: &Needed) -> bool {
         let Some(account) = self.by_name.get(name) else { return false };
         let by_role = |role: &String| {
-            let own = built_in(role).iter().any(|granted| role_includes(granted, &needed.permission));
-            let others = self.by_name.get(&format!("{ROLE_PREFIX}{role}"));
-            own || others.is_some_and(|role| is_granted(&role.grants, name, needed))
+            let is_included = including(&needed.permission);
+            let is_enough =
+                |granted: &String| is_included(granted) && !is_too_wide(granted, &needed.permission);
+
+            // The built-in roles name most permissions in full, which is the cheapest to find.
+            let own = built_in(role);
+            let defined = || self.by_name.get(&[ROLE_PREFIX, role].concat());
+            own.iter().any(|granted| *granted == needed.permission)
+                || own.iter().any(is_enough)
+                || defined().is_some_and(|role| is_granted(&role.grants, name, needed))
         };
         needed.permission == permission::LOGIN
             || is_granted(&account.grants, name, needed)
@@ -313,7 +326,12 @@ fn built_in(role: &str) -> &'static [String] {
 }
 
 fn role_includes(granted: &str, needed: &str) -> bool {
-    includes(granted, needed) && !(granted.starts_with("*.") && needed.starts_with("admin."))
+    includes(granted, needed) && !is_too_wide(granted, needed)
+}
+
+/// The wildcards of built-in roles do not cover the routes of operators.
+fn is_too_wide(granted: &str, needed: &str) -> bool {
+    granted.starts_with("*.") && needed.starts_with("admin.")
 }
 
 /// Drops expired tombstones.
@@ -331,9 +349,9 @@ fn forget_removed(metadata: &mut Metadata, namespace: &NamespaceName, now: Hybri
 }
 
 fn is_granted(grants: &[Grant], name: &str, needed: &Needed) -> bool {
+    let is_included = including(&needed.permission);
     grants.iter().any(|grant| {
-        covers(&grant.on, name, &needed.on)
-            && grant.permissions.iter().any(|granted| includes(granted, &needed.permission))
+        covers(&grant.on, name, &needed.on) && grant.permissions.iter().any(|granted| is_included(granted))
     })
 }
 
@@ -342,8 +360,10 @@ fn covers(granted: &str, name: &str, needed: &[String]) -> bool {
     if granted == ANY {
         return true;
     }
-    let own = permission::encode(name.as_bytes());
-    let granted: Vec<&str> =
-        granted.split('/').map(|part| if part == OWN { own.as_str() } else { part }).collect();
-    granted.len() <= needed.len() && granted.iter().zip(needed).all(|(one, other)| one == other)
+    let mut needed = needed.iter();
+    granted.split('/').all(|part| {
+        needed.next().is_some_and(|needed| {
+            if part == OWN { *needed == encode(name.as_bytes()) } else { needed == part }
+        })
+    })
 }

@@ -5,8 +5,10 @@
 pub use crate::percent::encode;
 
 use super::{SECURITY_REQUIRED, TRUSTED_PROXIES};
+use crate::percent::is_unreserved;
 use actix_web::http::Method;
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::fmt;
 
 /// The permissions of operators' routes.
@@ -18,6 +20,7 @@ pub(super) const LOGIN: &str = "login";
 /// The permissions of a service that declares none.
 const DEFAULT_VERBS: [&str; 2] = ["read", "write"];
 const NAME_BYTES_MAX: usize = 64;
+const USUAL_SEGMENTS_MAX: usize = 8;
 
 /// The permissions that can be granted for a service. Without a declaration it has `read` and `write`.
 /// `declare!` has an example.
@@ -185,27 +188,41 @@ pub struct Route<'a> {
 /// Returns the permission required for one of a module's routes, or `None` for other routes.
 pub type Classify = fn(&Route) -> Option<Needed>;
 
-/// Encodes each part of a path as [`encode`] does, however the client has encoded it. This runs for every write, so
-/// paths that need no change are not copied.
-fn normalize(path: &str) -> Cow<'_, str> {
-    let is_plain =
-        |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'-' | b'.' | b'_' | b'~');
-    if path.bytes().all(is_plain) {
-        return Cow::Borrowed(path);
-    }
+/// Encodes each part of a path as [`encode`] does, however the client has encoded it.
+fn normalize(path: &str) -> String {
     let parts = path.split('/').map(|part| encode(&crate::percent::decode(part, false)));
-    Cow::Owned(parts.collect::<Vec<_>>().join("/"))
+    parts.collect::<Vec<_>>().join("/")
+}
+
+/// The segments of a short path that needs no normalization. This runs for most requests, so it allocates nothing.
+fn usual_segments<'a, 'path>(path: &'path str, space: &'a mut [&'path str]) -> Option<&'a [&'path str]> {
+    let mut rest = path.strip_prefix('/')?;
+    for count in 1..=space.len() {
+        let end = rest.bytes().position(|byte| !is_unreserved(byte)).unwrap_or(rest.len());
+        (space[count - 1], rest) = rest.split_at(end);
+        if rest.is_empty() {
+            return Some(&space[..count]);
+        }
+        rest = rest.strip_prefix('/')?;
+    }
+    None
 }
 
 /// The permission that a request requires.
 pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    let normalized = normalize(path);
-    let parts: Vec<&str> = normalized.split('/').skip(1).collect();
-    let route = Route { method, path, parts: &parts };
-    let reads = method == Method::GET;
+    match usual_segments(path, &mut [""; USUAL_SEGMENTS_MAX]) {
+        Some(parts) => of_route(classify, Route { method, path, parts }),
+        None => {
+            let normalized = normalize(path);
+            of_route(classify, Route { method, path, parts: &Vec::from_iter(normalized.split('/').skip(1)) })
+        }
+    }
+}
 
-    match parts.as_slice() {
+fn of_route(classify: &[Classify], route: Route) -> Needed {
+    let reads = route.method == Method::GET;
+    match route.parts {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
         ["admin", "replication", "receive"] => Needed::new("admin.replicate", &[]),
@@ -274,15 +291,23 @@ pub fn parse(text: &str) -> Result<String, String> {
 
 /// Whether a granted permission includes the one that is needed.
 pub(super) fn includes(granted: &str, needed: &str) -> bool {
-    granted == "*"
-        || granted == needed
-        || declared(needed).is_some_and(|(known, _)| known.implied.contains(&(granted, needed)))
-        || granted
-            .strip_suffix(".*")
-            .is_some_and(|service| needed.strip_prefix(service).is_some_and(|verb| verb.starts_with('.')))
-        || granted
-            .strip_prefix("*.")
-            .is_some_and(|verb| needed.strip_suffix(verb).is_some_and(|service| service.ends_with('.')))
+    including(needed)(granted)
+}
+
+/// The same as a test for many granted permissions. It searches the declarations at most once.
+pub(super) fn including(needed: &str) -> impl Fn(&str) -> bool {
+    let implied = LazyCell::new(move || declared(needed).map_or(&[][..], |(known, _)| known.implied));
+    let is_of_service =
+        move |service: &str| needed.strip_prefix(service).is_some_and(|verb| verb.starts_with('.'));
+    let has_verb = move |verb: &str| needed.strip_suffix(verb).is_some_and(|service| service.ends_with('.'));
+
+    move |granted| {
+        granted == "*"
+            || granted == needed
+            || granted.strip_suffix(".*").is_some_and(is_of_service)
+            || granted.strip_prefix("*.").is_some_and(has_verb)
+            || implied.iter().any(|(wider, narrower)| *wider == granted && *narrower == needed)
+    }
 }
 
 #[cfg(test)]
@@ -298,5 +323,6 @@ mod tests {
             assert_eq!(plain.on, [encode(&[b'a', byte])]);
         }
         assert_eq!(needed("/notes/a%2fb/c".into()).on, ["a%2Fb"]);
+        assert_eq!(needed(format!("/notes/a{}", "/".repeat(USUAL_SEGMENTS_MAX))).on, ["a"]);
     }
 }

@@ -96,6 +96,38 @@ async fn repeated_wrong_login_bars_nobody_else() {
     assert!(get(&right, "127.0.0.2").await.is_err(), "the account is gone");
 }
 
+#[test]
+fn a_remembered_token_grants_no_more_than_a_checked_one() {
+    let [anns, bobs] = [7, 8].map(|byte| password::token(&[byte; 32]));
+    let owner = |role, token: &str, expires_ms| {
+        let mut account = with_roles(&[role]);
+        account.tokens.insert("app".into(), account::stored_token(token, expires_ms));
+        account
+    };
+    let security = security(&[("ann", owner("writer", &anns, None)), ("bob", owner("reader", &bobs, None))]);
+    let connection = LastToken::default();
+    let user = |token: &str, method: Method, path| {
+        let header = format!("Bearer {token}");
+        let login = security.granted_by_token(&connection, header.as_bytes(), &method, path);
+        login.map(|login| login.0.to_string())
+    };
+
+    // Behind a proxy, the users of one connection alternate.
+    assert_eq!(user(&anns, Method::PUT, "/notes/a").as_deref(), Some("ann"));
+    assert_eq!(user(&anns, Method::GET, "/admin/users"), None);
+    assert_eq!(user(&password::token(&[9; 32]), Method::PUT, "/notes/a"), None);
+    assert_eq!(user(&bobs, Method::GET, "/notes/a").as_deref(), Some("bob"));
+    assert_eq!(user(&bobs, Method::PUT, "/notes/a"), None);
+
+    security.learn(&store(&[("bob", with_roles(&["reader"]))]));
+    assert_eq!(user(&bobs, Method::GET, "/notes/a"), None, "the token is withdrawn");
+
+    security.learn(&store(&[("ann", owner("writer", &anns, Some(1000)))]));
+    let header = basic("whoever", &anns);
+    let is_valid_at = |now_ms| connection.user(header.as_bytes(), &security.accounts(), || now_ms).is_some();
+    assert!(is_valid_at(999) && !is_valid_at(1000));
+}
+
 fn reader_with(password: &str) -> Account {
     Account { password: Some(password::hash(password, &[1; 16]).unwrap()), ..with_roles(&["reader"]) }
 }

@@ -559,6 +559,8 @@ impl Consensus {
 
     /// Whether this is a single node without groups. An operator's question should not create them.
     pub(crate) fn is_unused(&self) -> bool {
-        !self.exist() && self.local.caller.members().len() == 1 && !self.local.may_have_forgotten()
+        // A node that waits for its seeds knows no other member either, but its cluster may have keys.
+        let is_alone = || self.local.caller.members().len() == 1 && !self.local.node.is_outside();
+        !self.exist() && is_alone() && !self.local.may_have_forgotten()
     }
 }

@@ -3,6 +3,7 @@
 //! authorization.
 
 use super::handover::RawStream;
+use crate::security::last_token::LastToken;
 use ringwork_net::certificates::Certificates;
 use ringwork_net::revocation::Shown;
 use std::cell::{Cell, OnceCell};
@@ -32,9 +33,15 @@ pub(crate) struct Client {
     pub(crate) is_local: bool,
     /// Whether it has connected to the address of the operators.
     pub(crate) is_at_operators_address: bool,
+    pub(crate) last_token: LastToken,
 }
 
 impl Client {
+    /// Whether others on the network cannot read what the client sends.
+    pub(crate) fn is_private(&self) -> bool {
+        self.is_encrypted.get() || self.is_local
+    }
+
     /// The client of a socket that was just accepted.
     pub(crate) fn of(stream: &TcpStream, is_at_operators_address: bool) -> Rc<Self> {
         // Otherwise the second of two responses waits 40 ms for the client's delayed ACK of the first.

@@ -165,7 +165,7 @@ pub(super) fn read_plain<'headers, 'bytes: 'headers>(
 /// Whether a target has only characters that are valid in paths and in queries.
 fn is_usual(target: &str) -> bool {
     let is_valid = |byte| matches!(byte, b'!' | b'$'..=b';' | b'=' | b'?'..=b'Z' | b'_' | b'a'..=b'z' | b'~');
-    target.bytes().all(is_valid)
+    target.bytes().all(|byte| crate::percent::is_unreserved(byte) || is_valid(byte))
 }
 
 fn simple_request(parsed: &Request<'_, '_>, bytes: &[u8]) -> Option<actix_http::Request> {
@@ -372,6 +372,9 @@ fn is_offer(option: &[u8]) -> bool {
 fn escaped(target: &str) -> Option<String> {
     const INVALID: &AsciiSet =
         &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}');
+    if is_usual(target) {
+        return None;
+    }
     match Cow::from(utf8_percent_encode(target, INVALID)) {
         Cow::Borrowed(same) if same == target => None,
         escaped => Some(escaped.into_owned()),
