@@ -154,6 +154,25 @@ fn a_read_waits_only_for_the_writes_of_its_key() {
     });
 }
 
+/// Its rounds go on during a sync, but not for ever. Otherwise it would keep answering the pings of its followers.
+#[test]
+fn a_leader_whose_sync_hangs_is_replaced() {
+    passes(3, async |cluster| {
+        let [leader, second, _] = voters(&cluster).await;
+        slow_disks(&cluster, &[leader], 240);
+        change(&cluster, leader, 6).await;
+
+        // A simulated commit takes an eighth of this time, and its sync all of it.
+        slow_disks(&cluster, &[leader], 8000);
+        assert!(matches!(change_within(&cluster, second, 7, Vec::new(), 6000).await, Some(Ok(Ok(2)))));
+
+        slow_disks(&cluster, &[leader], 0);
+        pause(10_000).await;
+        heal(&cluster).await;
+        assert_eq!(tokens(&cluster, leader).await, Ok(vec![6, 7]));
+    });
+}
+
 #[test]
 fn a_rebuilt_node_waits_for_its_seeds() {
     passes(3, async |cluster| {

@@ -86,6 +86,19 @@ fn a_follower_behind_the_log_gets_a_copy() {
 }
 
 #[test]
+fn the_log_for_an_absent_follower_does_not_outgrow_the_rows() {
+    let copies_with = |copy_bytes| {
+        let mut group = working();
+        group.members[0].replica.as_mut().unwrap().copy_bytes = copy_bytes;
+        group.members[2].is_cut_off = true;
+        assert!((0..40).all(|_| writes(&mut group, 0)));
+        group.settle();
+        group.copies
+    };
+    assert_eq!([usize::MAX, 1].map(copies_with), [0, 1]);
+}
+
+#[test]
 fn all_may_lose_power() {
     let mut group = working();
     (0..3).for_each(|at| group.lose_power(at));
