@@ -4,7 +4,7 @@
 #
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part
-#   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
+#   scripts/bench.sh --peers               beside Redis, NATS and etcd, for docs/performance.md
 #   scripts/bench.sh --entities            entities beside etcd, PostgreSQL and workerd, which must be on the PATH
 #   scripts/bench.sh --costs               the write path; with --before FILE, beside another build
 #   scripts/bench.sh --rounds 20           steadier ratios
@@ -16,8 +16,8 @@ cd "$(dirname "$0")/.."
 commit="$(git rev-parse --short HEAD 2>/dev/null || echo 'a tree without a commit')"
 git diff --quiet HEAD -- . ':!docs' 2>/dev/null || commit="$commit with changes"
 
-if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v nats-server; } >/dev/null; then
-  echo "--peers needs redis-server and nats-server on the PATH; Debian has packages with these names" >&2
+if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v nats-server && command -v etcd; } >/dev/null; then
+  echo "--peers needs redis-server, nats-server and etcd on the PATH; Debian has packages of them" >&2
   exit 1
 fi
 
@@ -32,11 +32,15 @@ program() {
   echo "$path"
 }
 
-if [ "${1:-}" = --entities ]; then
-  built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger)"
-  set -- --entities "$(program ledger)" "${@:2}"
-fi
+arguments=()
+for argument in "$@"; do
+  arguments+=("$argument")
+  if [ "$argument" = --entities ] || [ "$argument" = --peers ]; then
+    built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger)"
+    arguments+=("$(program ledger)")
+  fi
+done
 
 exec "$(program suite)" --ringwork "$(program ringwork)" --echo "$(program echo)" --transfer "$(program transfer)" \
   --beside-tantivy "$(program beside_tantivy)" \
-  --commit "$commit" --write docs "$@"
+  --commit "$commit" --write docs "${arguments[@]}"

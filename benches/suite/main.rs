@@ -47,11 +47,12 @@ struct Arguments {
     /// Rounds per ratio; more rounds give steadier results and take longer.
     #[arg(long, value_name = "N", default_value_t = 10)]
     rounds: u32,
-    /// Compare with Redis and NATS instead, which must be on the PATH.
-    #[arg(long, conflicts_with = "only")]
-    peers: bool,
+    /// Compare with Redis, NATS and etcd instead, which must be on the PATH. This program has the entities.
+    #[arg(long, value_name = "FILE", conflicts_with = "only")]
+    peers: Option<PathBuf>,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
-    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`.
+    /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`,
+    /// `slow-disks` (needs etcd and cc).
     #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,
@@ -166,8 +167,8 @@ fn main() -> Outcome {
         writeln!(std::io::stdout(), "{heading}{}", table.markdown())?;
         return measured;
     }
-    if arguments.peers {
-        peers::peers(&suite, &mut table)?;
+    if let Some(ledger) = arguments.peers {
+        peers::peers(&suite, ledger, &mut table)?;
         return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);
     }
 

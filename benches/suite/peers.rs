@@ -1,5 +1,5 @@
-//! Three nodes beside Redis with two replicas and three nodes of NATS JetStream. All use TLS and logins, run at
-//! the same time, and are loaded in turn.
+//! Three nodes beside Redis with two replicas, and three nodes of NATS JetStream and of etcd. All use TLS, and all but
+//! etcd logins. They run at the same time, and are loaded in turn.
 
 mod archive;
 mod client;
@@ -12,16 +12,18 @@ mod plot;
 mod postgres;
 mod secured;
 mod servers;
+mod slow_disks;
 mod sockets;
 mod workflows;
 
 use crate::login::{Login, certify, secured_cluster};
-use crate::node::{PROTOBUF_PORT, Process};
+use crate::node::{PROTOBUF_PORT, Process, Programs};
 use crate::table::{self, Bar, Table, median};
 use crate::{Outcome, Suite};
 use client::{Protocol, Work};
 use load::{Load, Measured};
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 const DEPTH: usize = 16;
 /// The loads at which the latency is measured, as parts of our highest rate.
@@ -63,6 +65,13 @@ const ROWS: [Row; 10] = [
     row("get from one copy, HTTP", Work::Get, 1, Protocol::Http, Some((REDIS, 2.8))),
     row("get from one copy, protocol buffers", Work::Get, 1, Protocol::Protobuf, Some((REDIS, 2.2))),
 ];
+
+/// The rows of entities, which are compared with etcd.
+const CALLS: [(&str, Work); 2] =
+    [("entity: write with an idempotency key", Work::CallOnce), ("entity: read", Work::Read)];
+
+/// For each of those rows, our rounds and those of etcd.
+type CallCosts = Vec<[Vec<Measured>; 2]>;
 
 /// The processes of each system, in the order of [`NAMES`].
 struct Systems<'a>([Vec<&'a Process>; 3]);
@@ -195,26 +204,52 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
 }
 
 /// The table for the manual.
-fn markdown(costs: &Costs, resident_mb: [f64; 3]) -> String {
-    let mut text = format!(
-        "| CPU of all servers, µs | {} | ringwork's operations per second |\n|---|---|---|---|---|\n",
-        NAMES.join(" | ")
-    );
-    for (row, cost) in ROWS.iter().zip(costs) {
-        let cell = |rounds: &Vec<_>| match middle(rounds, |round| round.cpu_us) {
+fn markdown(costs: &Costs, calls: &CallCosts, resident_mb: [f64; 3]) -> String {
+    let line = |what: &str, systems: [&[Measured]; 4]| {
+        let cell = |rounds| match middle(rounds, |round| round.cpu_us) {
             none if none.is_nan() => String::new(),
             cpu_us => format!("{cpu_us:.0}"),
         };
-        let rate = (middle(&cost[0], |round| round.per_second) / 1000.0).round();
-        text += &format!("| {} | {} | {rate} 000 |\n", row.what, cost.each_ref().map(cell).join(" | "));
+        let rate = (middle(systems[0], |round| round.per_second) / 1000.0).round();
+        format!("| {what} | {} | {rate} 000 |\n", systems.map(cell).join(" | "))
+    };
+
+    let mut text = format!(
+        "| CPU of all servers, µs | {} | etcd | ringwork's operations per second |\n|---|---|---|---|---|---|\n",
+        NAMES.join(" | ")
+    );
+    for (row, [ours, redis, nats]) in ROWS.iter().zip(costs) {
+        text += &line(row.what, [ours, redis, nats, &[]]);
+    }
+    for ((what, _), [ours, etcd]) in CALLS.iter().zip(calls) {
+        text += &line(what, [ours, &[], &[], etcd]);
     }
     text + &format!(
-        "| resident MB of the largest process | {} | |\n",
+        "| resident MB of the largest process, without entities | {} | | |\n",
         resident_mb.map(|mb| format!("{mb:.0}")).join(" | ")
     )
 }
 
-async fn measure(suite: &Suite, table: &mut Table) -> Outcome {
+/// `others` is the directory with the certificates of the peers, which `login` trusts.
+async fn call_costs(suite: &Suite, ledger: &Programs, others: &Path, login: &Login) -> Outcome<CallCosts> {
+    let cluster = secured_cluster(11, ledger, &suite.directory.path().join("entities"))?;
+    let etcd = servers::etcd(others, "etcd".as_ref(), Some(login)).await?;
+
+    let mut costs = Vec::new();
+    for (_, work) in CALLS {
+        let loads = [
+            entities::load(cluster.running(), Protocol::Http, work),
+            entities::load(etcd.iter(), Protocol::Etcd, work),
+        ];
+        for load in &loads {
+            load.fill(1).await?;
+        }
+        costs.push(entities::in_turn(suite, &loads).await?);
+    }
+    Ok(costs)
+}
+
+async fn measure(suite: &Suite, ledger: &Programs, table: &mut Table) -> Outcome {
     let directory = suite.directory.path().join("peers");
     let cluster = secured_cluster(1, &suite.programs, &directory)?;
     let directory = directory.join("others");
@@ -234,15 +269,26 @@ async fn measure(suite: &Suite, table: &mut Table) -> Outcome {
     let resident_mb = systems.0.each_ref().map(largest);
     judge(table, &costs, &curves, resident_mb[0]);
 
+    // Their stores would go on merging during the next rounds.
+    drop((cluster, redis, nats));
+    let calls = call_costs(suite, ledger, &directory, &login).await?;
+    for ((what, _), [ours, etcd]) in CALLS.iter().zip(&calls) {
+        compare(table, &format!("{what}, against etcd"), 1.0, ours, etcd);
+    }
+
     let Some((manual, heading)) = &suite.manual else { return Ok(()) };
     table::write_between_delimiters(
         &manual.join("performance.md"),
-        &format!("{heading}{}", markdown(&costs, resident_mb)),
+        &format!("{heading}{}", markdown(&costs, &calls, resident_mb)),
     )?;
     Ok(std::fs::write(manual.join("latency.svg"), plot::svg(&curves)?)?)
 }
 
 /// Measures all systems, and writes the table and the plot of the manual.
-pub fn peers(suite: &Suite, table: &mut Table) -> Outcome {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(suite, table))
+pub fn peers(suite: &Suite, ledger: PathBuf, table: &mut Table) -> Outcome {
+    let ledger = Programs { ringwork: ledger, has_kv: false, ..suite.programs.clone() };
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(measure(suite, &ledger, table))
 }

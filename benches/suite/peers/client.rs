@@ -4,8 +4,10 @@ use crate::login::{Login, USER};
 use serde_json::json;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 /// How a system is spoken to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -150,6 +152,10 @@ impl Client {
                 Protocol::Protobuf => self.protobuf_step(&[START_TLS], START_TLS).await?,
                 _ => {}
             }
+
+            let mut config = (**tls.config()).clone();
+            config.alpn_protocols.extend((self.protocol == Protocol::Etcd).then(|| b"h2".to_vec()));
+            let tls = TlsConnector::from(Arc::new(config));
             self.stream =
                 BufReader::new(Box::new(tls.connect(address.ip().into(), self.stream.into_inner()).await?));
         }
@@ -250,7 +256,7 @@ impl Client {
             Protocol::Http => self.http(work, entries).await,
             Protocol::HttpBatch => self.http_batch(entries).await,
             Protocol::Protobuf => self.protobuf(work, entries).await,
-            Protocol::Etcd => self.etcd(entries).await,
+            Protocol::Etcd => self.etcd(work, entries).await,
             Protocol::Postgres => self.postgres(work, entries).await,
             Protocol::Redis => self.redis(work, entries).await,
             Protocol::Nats => {
@@ -429,16 +435,26 @@ impl Client {
         Ok(())
     }
 
-    async fn etcd(&mut self, entries: &[(String, String)]) -> io::Result<()> {
+    /// A connection does only one kind of work. Reads are linearizable, which is etcd's default.
+    async fn etcd(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        let first: &[u8] = match work {
+            Work::Read => b"\x83\x86\x44\x16/etcdserverpb.KV/Range\x41\x01n\x5f\x10application/grpc",
+            _ => b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x01n\x5f\x10application/grpc",
+        };
+
         for (key, value) in entries {
             let stream = 2 * self.inbox.1 as u32 + 1;
             self.inbox.1 += 1;
             // The first request adds its three headers to the connection's table. The others refer to them.
-            let first = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x01n\x5f\x10application/grpc";
             let headers: &[u8] = if stream == 1 { first } else { b"\x83\x86\xc0\xbf\xbe" };
-            let mut message = vec![0, 0, 0, 0, (4 + key.len() + value.len()) as u8];
+
+            // The fifth byte is the length of the rest.
+            let mut message = vec![0; 5];
             protobuf_field(&mut message, 1, key.as_bytes());
-            protobuf_field(&mut message, 2, value.as_bytes());
+            if work != Work::Read {
+                protobuf_field(&mut message, 2, value.as_bytes());
+            }
+            message[4] = (message.len() - 5) as u8;
             http2_frame(&mut self.output, HEADERS, END_HEADERS, stream, headers);
             http2_frame(&mut self.output, DATA, END_OR_ACK, stream, &message);
             self.flush().await?;

@@ -2,7 +2,7 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{archive, collections, compare, middle, secured, servers, sockets, workflows};
+use super::{archive, collections, compare, middle, secured, servers, slow_disks, sockets, workflows};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,8 +11,9 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 11] = [
+pub const PARTS: [&str; 12] = [
     "secured",
+    "slow-disks",
     "calls",
     "collections",
     "ten-million",
@@ -49,7 +50,7 @@ pub async fn in_turn<const N: usize>(suite: &Suite, loads: &[Load<'_>; N]) -> Ou
 async fn costs(suite: &Suite, ours: &Cluster<'_>, table: &mut Table) -> Outcome {
     let directory = suite.directory.path().join("beside-entities");
     let (kv, _) = Cluster::start_at(11, &suite.programs, &directory, 3, &[])?;
-    let etcd = servers::etcd(&directory).await?;
+    let etcd = servers::etcd(&directory, "etcd".as_ref(), None).await?;
     let loads = [
         load(ours.running(), Protocol::Http, Work::Call),
         load(etcd.iter(), Protocol::Etcd, Work::Put),
@@ -150,8 +151,12 @@ pub async fn measure(
     if is_wanted("secured") {
         secured::measure(suite, &programs, table).await?;
     }
+    if is_wanted("slow-disks") {
+        slow_disks::measure(suite, &programs, before.as_deref(), table).await?;
+    }
 
     match before {
+        Some(_) if only == ["slow-disks"] => {}
         Some(ringwork) => {
             collections::beside_build(suite, [&programs, &Programs { ringwork, ..programs.clone() }], table)
                 .await?

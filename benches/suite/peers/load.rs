@@ -36,7 +36,7 @@ pub struct Measured {
     pub cpu_us: f64,
     pub wake_ups: f64,
     pub per_second: f64,
-
+    pub median_ms: f64,
     pub p99_ms: f64,
 }
 
@@ -145,7 +145,7 @@ impl Load<'_> {
             cpu_us: cpu.as_secs_f64() * 1e6 / operations,
             wake_ups: wake_ups as f64 / operations,
             per_second: operations / took.as_secs_f64(),
-
+            median_ms: latencies[latencies.len() / 2].as_secs_f64() * 1e3,
             p99_ms: p99.as_secs_f64() * 1e3,
         })
     }

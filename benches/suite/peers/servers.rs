@@ -1,4 +1,4 @@
-//! Starts Redis with two replicas, and three nodes of NATS JetStream. The programs are found on the PATH.
+//! Starts Redis with two replicas, and three nodes of NATS JetStream or etcd. The programs are found on the PATH.
 
 use super::client::{Client, Protocol, Work};
 use crate::Outcome;
@@ -114,24 +114,38 @@ pub async fn nats(directory: &Path, login: &Login) -> Outcome<Vec<Process>> {
     Ok(servers)
 }
 
-/// Three members with the default settings, so each put is synced by a majority.
-pub async fn etcd(directory: &Path) -> Outcome<Vec<Process>> {
-    let url = |host, port| format!("http://{}", address(host, port));
+/// Three members with the default settings, so each put is synced by a majority. With `secured` they use TLS, but
+/// ask for no login.
+pub async fn etcd(directory: &Path, program: &Path, secured: Option<&Login>) -> Outcome<Vec<Process>> {
+    let scheme = if secured.is_some() { "https" } else { "http" };
+    let url = |host, port| format!("{scheme}://{}", address(host, port));
     let members = HOSTS.map(|host| format!("{host}={}", url(host, ETCD_PORT + 1))).join(",");
     let mut servers = Vec::new();
     for host in HOSTS {
         let (clients, peers) = (url(host, ETCD_PORT), url(host, ETCD_PORT + 1));
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(program);
         command.current_dir(directory).args(["--name", &host.to_string(), "--initial-cluster", &members]);
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-        servers.push(Process::other(command, address(host, ETCD_PORT))?);
+
+        if secured.is_some() {
+            let [certificate, key, authority] = certificates(directory, host);
+            command.args(["--cert-file", &certificate, "--key-file", &key]);
+            command.args(["--peer-cert-file", &certificate, "--peer-key-file", &key]);
+            // On loopback, connections come from another address than the one in the certificate.
+            command.args([
+                "--peer-trusted-ca-file",
+                &authority,
+                "--experimental-peer-skip-client-san-verification",
+            ]);
+        }
+        servers.push_mut(Process::other(command, address(host, ETCD_PORT))?).login = secured.cloned();
     }
 
     let entry = [("first".to_owned(), "value".to_owned())];
     for server in &servers {
         eventually(async || {
-            Client::connect(Protocol::Etcd, server.http).await?.round_trip(Work::Put, &entry).await
+            Client::log_in(Protocol::Etcd, server.http, secured).await?.round_trip(Work::Put, &entry).await
         })
         .await?;
     }

@@ -216,6 +216,7 @@ async fn calls(servers: &[&Process], is_http: bool) -> Outcome<Measured> {
         cpu_us: cpu().saturating_sub(cpu_before).as_secs_f64() * 1e6 / count,
         wake_ups: wake_ups().saturating_sub(wake_ups_before) as f64 / count,
         per_second: count / CALLS_FOR.as_secs_f64(),
+        median_ms: times[times.len() / 2].as_secs_f64() * 1000.0,
         p99_ms: times[times.len() * 99 / 100].as_secs_f64() * 1000.0,
     })
 }
