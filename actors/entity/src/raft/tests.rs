@@ -90,8 +90,11 @@ fn the_log_for_an_absent_follower_does_not_outgrow_the_rows() {
     let copies_with = |copy_bytes| {
         let mut group = working();
         group.members[0].replica.as_mut().unwrap().copy_bytes = copy_bytes;
+
+        // At the first checkpoint, the follower lacks less than the limit of a log.
+        assert!((0..20).all(|_| writes(&mut group, 0)));
         group.members[2].is_cut_off = true;
-        assert!((0..40).all(|_| writes(&mut group, 0)));
+        assert!((0..20).all(|_| writes(&mut group, 0)));
         group.settle();
         group.copies
     };
