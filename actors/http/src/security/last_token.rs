@@ -1,5 +1,5 @@
-//! Remembers whose token a connection has sent last, because most clients send the same one with every request, and
-//! hashing it costs a tenth of a small read. Permissions are not remembered: each request is authorized anew.
+//! Remembers whose token a connection has sent last, because most clients send the same one with every request. That
+//! saves hashing it each time. Permissions are not remembered: each request is authorized anew.
 
 use super::Login;
 use super::account::Accounts;
