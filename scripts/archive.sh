@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds an archive in target/archive with the program, its man pages, the manual and the files of config/.
+# Builds an archive in target/archive with the program, its man pages, its sources, the manual and the files of config/.
 #
 #   scripts/archive.sh [PROGRAM]     without PROGRAM it builds one with the profile dist
 set -euo pipefail
@@ -18,6 +18,7 @@ work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 install -D "$program" "$work/$name/bin/ringwork"
 "$program" man "$work/$name/share/man/man1"
+"$program" vendor "$work/$name/share/ringwork/source" --ringwork . >/dev/null
 mkdir -p "$work/$name/share/doc/ringwork" "$target/archive"
 cp -r README.md CHANGELOG.md LICENSE* docs config "$work/$name/share/doc/ringwork"
 

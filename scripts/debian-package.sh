@@ -24,6 +24,7 @@ install -D --strip "$program" "$root/usr/bin/ringwork"
 install -D -m 644 config/deploy/ringwork.service "$root/lib/systemd/system/ringwork.service"
 install -D -m 644 config/deploy/ringwork.toml "$root/etc/ringwork/ringwork.toml"
 install -D -m 644 -t "$share/ringwork" config/monitoring/*
+"$program" vendor "$share/ringwork/source" --ringwork . >/dev/null
 
 "$program" man "$share/man/man1"
 gzip -9n "$share"/man/man1/*

@@ -15,7 +15,7 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh
   scripts/sim.sh --mutants
   scripts/scale.sh
-  LOSS_SEEDS=0..500 cargo test-heavy --test losses
+  LOSS_SEEDS=0..500 AUTOMATION_SEEDS=0..500 cargo test-heavy --test losses
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests \
@@ -37,7 +37,8 @@ RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test-heavy --test long -- "$@"
 if [ $# -eq 0 ]; then
   release="${CARGO_TARGET_DIR:-target}/release"
   cargo build --release -p ringwork-entity-tests --bin ledger
-  cargo build --release --features entities --bin ringwork --example shop
+  cargo build --release --features entities --bin ringwork --example shop --example bank
   tests/drills/aging.py "$release/ledger" "$release/ringwork"
   tests/drills/soak.py "$release/examples/shop"
+  tests/drills/production.py "$release/examples/bank"
 fi

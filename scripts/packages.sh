@@ -39,7 +39,7 @@ cp Cargo.lock "$unpacked"
 cp Cargo.lock "$unpacked/ringwork"
 
 cd "$unpacked"
-"$program" new packaged --entity --ringwork ringwork >/dev/null
+"$program" new packaged --entity --link --ringwork ringwork >/dev/null
 sed -i '/^\[profile/,$d' packaged/Cargo.toml
 printf '[features]\nsimulation = ["ringwork/simulation"]\n' >>packaged/Cargo.toml
 if [ "${2:-}" = --check ]; then
@@ -52,7 +52,7 @@ cargo build --quiet --target-dir "$target" --package ringwork --package packaged
 
 # The packaged program must have the same templates.
 mkdir again
-(cd again && "$target/debug/ringwork" new packaged --entity --ringwork ../ringwork >/dev/null)
+(cd again && "$target/debug/ringwork" new packaged --entity --link --ringwork ../ringwork >/dev/null)
 diff --recursive packaged/src again/packaged/src
 "$target/debug/packaged" --help >/dev/null
 echo "the packages build: $("$target/debug/ringwork" --version)"

@@ -1,10 +1,15 @@
 //! `ringwork new`: creates a project with a module, its tests and a script for a local cluster. The module is the
 //! example from the guide for items, for actors or for entities.
 
-use crate::settings::toml_value;
+mod sources;
+
+pub(crate) use sources::vendor;
+
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_node::command::client::{CliError, write_line};
+use ringwork_node::internal::cli::deploy;
 use serde_json::Value;
+use sources::{Source, VENDORED};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -56,6 +61,8 @@ const PROJECT_MAIN: &str = concat!(
 );
 /// The end of each project's Cargo.toml.
 const PROFILES: &str = include_str!("create/profiles.toml");
+/// Makes a project a workspace of its own. The copy of ringwork is one, too.
+const OWN_WORKSPACE: &str = "\n[workspace]\nexclude = [\"vendor\"]\n";
 const ENTITY_PROFILES: &str = include_str!("create/entity_profiles.toml");
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
@@ -86,9 +93,19 @@ pub struct NewArguments {
     /// Write chat rooms with a web page, a login and guards.
     #[arg(long, requires = "entity")]
     web: bool,
-    /// A checkout of ringwork. By default ../ringwork, or else the one from which this program was built.
+    /// The checkout of ringwork that is copied into the project. By default ../ringwork, or else the sources of this
+    /// program.
     #[arg(long, value_name = "DIR")]
     ringwork: Option<PathBuf>,
+    /// Depend on that checkout by a relative path, instead of copying it. No image can be built then.
+    #[arg(long)]
+    link: bool,
+    /// Depend on ringwork in this git repository, instead of copying it.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["ringwork", "link"])]
+    git: Option<String>,
+    /// The commit or tag in that repository. By default its newest commit, which Cargo.lock then records.
+    #[arg(long, value_name = "REVISION", requires = "git")]
+    rev: Option<String>,
 }
 
 fn checked_name(name: &str) -> Result<String, String> {
@@ -100,36 +117,23 @@ fn checked_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// The checkout on which the project depends.
-fn checkout(named: Option<&Path>, built_from: &Path) -> Result<PathBuf, CliError> {
-    let found =
-        |path: &Path| path.canonicalize().ok().filter(|path| path.join("actors/sim/Cargo.toml").exists());
-
-    let (path, why) = match named {
-        Some(path) => (found(path), format!("{} is not a checkout of ringwork", path.display())),
-        None => (
-            found(Path::new("../ringwork")).or_else(|| found(built_from)),
-            format!(
-                "this program was built from {}, and there is no checkout of ringwork",
-                built_from.display()
-            ),
-        ),
-    };
-    path.ok_or_else(|| CliError::Usage(format!("{why}: name one with --ringwork DIR")))
-}
-
 /// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
-    let NewArguments { name, actor, entity, web, ringwork } = arguments;
+    let NewArguments { name, actor, entity, web, ringwork, link, git, rev } = arguments;
     if entity && name == "entities" || web && name == "schemars" {
         return Err(CliError::Usage("this name is taken; choose another one".to_owned()));
     }
-    let ringwork = checkout(ringwork.as_deref(), Path::new(env!("CARGO_MANIFEST_DIR")))?;
+    let checkout = match sources::checkout(ringwork.as_deref(), Path::new(env!("CARGO_MANIFEST_DIR"))) {
+        Err(_) if git.is_some() => None,
+        found => Some(found?),
+    };
 
     // The project begins with the versions that ringwork was tested with. Cargo drops those that it does not need.
-    let lock_file = ringwork.join("Cargo.lock");
-    let versions = fs::read_to_string(&lock_file)
-        .map_err(|error| CliError::Failed(format!("{} cannot be read: {error}", lock_file.display())))?;
+    let read = |file: PathBuf| {
+        let unreadable = |error| CliError::Failed(format!("{} cannot be read: {error}", file.display()));
+        fs::read_to_string(&file).map_err(unreadable)
+    };
+    let versions = checkout.as_ref().map(|checkout| read(checkout.join("Cargo.lock"))).transpose()?;
 
     let directory = Path::new(&name);
     let failed = |error: std::io::Error| CliError::Failed(format!("{name} cannot be created: {error}"));
@@ -152,15 +156,34 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         manifest
     };
     let files = [
-        (directory.join("Cargo.toml"), manifest(&name, &ringwork)),
-        (directory.join("Cargo.lock"), versions),
+        (directory.join("Cargo.toml"), manifest_with(&name, "")),
         (directory.join("src/main.rs"), code),
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
         (script.clone(), script_text(entity)),
     ];
-    for (file, text) in files.into_iter().chain(tests.map(|(file, text)| (directory.join(file), text))) {
+    let optional = tests.into_iter().chain(versions.map(|versions| ("Cargo.lock", versions)));
+    for (file, text) in files.into_iter().chain(optional.map(|(file, text)| (directory.join(file), text))) {
         fs::write(file, text).map_err(failed)?;
     }
+    for file in deploy::Program::new(&name, |_| false).image("deploy") {
+        deploy::write(&directory.join("deploy"), &file, false)?;
+    }
+
+    // A copy in the directory of a workspace would become a part of that workspace.
+    let project = directory.canonicalize().map_err(failed)?;
+    let workspace = workspace_of(&project);
+    let source = match (git, checkout.unwrap_or_default()) {
+        (Some(url), _) => Source::Git { url, revision: rev },
+        (None, checkout) if link || matches!(workspace, Workspace::Joined(_)) => {
+            Source::Path(sources::relative(&project, &checkout))
+        }
+        (None, checkout) => {
+            sources::copy(&checkout, &directory.join(VENDORED)).map_err(failed)?;
+            Source::Path(VENDORED.into())
+        }
+    };
+    let own_workspace = if matches!(workspace, Workspace::Around(_)) { OWN_WORKSPACE } else { "" };
+    fs::write(directory.join("Cargo.toml"), manifest(&name, &source) + own_workspace).map_err(failed)?;
     if web {
         write_page(directory, &name).map_err(failed)?;
     }
@@ -170,45 +193,59 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).map_err(failed)?;
     }
 
-    if let Some(note) = fit_into_workspace(directory).map_err(failed)? {
+    if let Some(note) = workspace.note() {
         write_line(output, &note)?;
     }
     let page = if web { "\nThen open http://127.0.0.1:8110/ in two tabs." } else { "" };
     write_line(output, &format!("Created {name}. Next:\n  cd {name}\n  cargo test\n  ./three-nodes.sh{page}"))
 }
 
-/// Cargo refuses a project that lies in a workspace without being its member, and ignores the profiles of one that is.
-/// Returns what the user should know.
-fn fit_into_workspace(directory: &Path) -> std::io::Result<Option<String>> {
-    let directory = directory.canonicalize()?;
+/// The workspace in whose directory a project lies.
+#[derive(PartialEq, Eq, Debug)]
+enum Workspace {
+    None,
+    /// Cargo refuses such a project, unless it is a workspace of its own.
+    Around(PathBuf),
+    /// Cargo ignores the profiles of a member.
+    Joined(PathBuf),
+}
+
+/// The directory must be canonical, and have a manifest.
+fn workspace_of(directory: &Path) -> Workspace {
     let is_workspace = |parent: &&Path| {
         let manifest = fs::read_to_string(parent.join("Cargo.toml")).unwrap_or_default();
         manifest.lines().any(|line| line.trim_start().starts_with("[workspace"))
     };
-    let Some(workspace) = directory.ancestors().skip(1).find(is_workspace) else { return Ok(None) };
-    let workspace = workspace.display();
+    let Some(workspace) = directory.ancestors().skip(1).find(is_workspace) else { return Workspace::None };
 
     // Members can be patterns, so cargo is asked.
     let arguments = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
-    let answer = Command::new("cargo").args(arguments).current_dir(&directory).output().map(|it| it.stdout);
+    let answer = Command::new("cargo").args(arguments).current_dir(directory).output().map(|it| it.stdout);
     let metadata: Value = serde_json::from_slice(&answer.unwrap_or_default()).unwrap_or_default();
-    Ok(match metadata["workspace_root"].as_str() {
-        Some(root) if Path::new(root) == directory => None,
-        Some(_) => Some(format!(
-            "The project is a member of the workspace in {workspace}. Cargo ignores its Cargo.lock and its profiles: \
-             move the profiles to the workspace's Cargo.toml."
-        )),
-        None => {
-            fs::File::options()
-                .append(true)
-                .open(directory.join("Cargo.toml"))?
-                .write_all(b"\n[workspace]\n")?;
-            Some(format!(
-                "The project is no member of the workspace in {workspace}, so its Cargo.toml ends with a \
-                 [workspace] of its own."
-            ))
+
+    match metadata["workspace_root"].as_str() {
+        Some(root) if Path::new(root) == directory => Workspace::None,
+        Some(_) => Workspace::Joined(workspace.to_owned()),
+        None => Workspace::Around(workspace.to_owned()),
+    }
+}
+
+impl Workspace {
+    /// What the user should know.
+    fn note(&self) -> Option<String> {
+        match self {
+            Self::None => None,
+            Self::Around(root) => Some(format!(
+                "The project is no member of the workspace in {}, so its Cargo.toml ends with a [workspace] of its own.",
+                root.display()
+            )),
+            Self::Joined(root) => Some(format!(
+                "The project is a member of the workspace in {}. Cargo ignores its Cargo.lock and its profiles: move the \
+                 profiles to the workspace's Cargo.toml. It has no copy of ringwork; see docs/deploy.md.",
+                root.display()
+            )),
         }
-    })
+    }
 }
 
 fn script_text(is_entity: bool) -> String {
@@ -246,7 +283,7 @@ fn web_module(name: &str) -> String {
         .collect()
 }
 
-fn web_manifest(name: &str, ringwork: &Path) -> String {
+fn web_manifest(name: &str, ringwork: &Source) -> String {
     entity_manifest(name, ringwork).replacen("\nserde =", &format!("\n{WEB_DEPENDENCY}\nserde ="), 1)
 }
 
@@ -255,15 +292,15 @@ fn write_page(directory: &Path, name: &str) -> std::io::Result<()> {
     WEB_FILES.iter().try_for_each(|(file, text)| fs::write(directory.join(file), text.replace("rooms", name)))
 }
 
-fn entity_manifest(name: &str, ringwork: &Path) -> String {
-    let path = toml_value(&ringwork.join("actors/entity").display().to_string().into());
+fn entity_manifest(name: &str, ringwork: &Source) -> String {
+    let source = ringwork.of_crate("actors/entity");
     let dependencies = format!(
         r#"[dependencies]
-ringwork = {{ package = "ringwork-entity", path = {path} }}
+ringwork = {{ package = "ringwork-entity", {source} }}
 serde = {{ version = "1", features = ["derive"] }}
 
 [dev-dependencies]
-ringwork = {{ package = "ringwork-entity", path = {path}, features = ["simulation"] }}"#
+ringwork = {{ package = "ringwork-entity", {source}, features = ["simulation"] }}"#
     );
     manifest_with(name, &dependencies) + ENTITY_PROFILES
 }
@@ -282,20 +319,20 @@ fn renamed((code, example): (&str, &str), name: &str, page: &str) -> String {
         .replace(EXAMPLE_MAIN, PROJECT_MAIN)
 }
 
-fn manifest(name: &str, ringwork: &Path) -> String {
-    let path = |inner: &str| toml_value(&ringwork.join(inner).display().to_string().into());
-    let (ringwork, simulator) = (path("actors/node"), path("actors/sim"));
+fn manifest(name: &str, ringwork: &Source) -> String {
+    let node = ringwork.of_crate("actors/node");
+    let simulator = ringwork.of_crate("actors/sim");
     let dependencies = format!(
         r#"[dependencies]
-# A node without chat, kv and search. To have them, too, remove `package` and the `/actors/node` of the path.
-ringwork = {{ package = "ringwork-node", path = {ringwork} }}
+# A node without chat, kv and search. To have them, too, remove `package` and any `/actors/node`.
+ringwork = {{ package = "ringwork-node", {node} }}
 actix = "0.13"
 actix-web = {{ version = "4.18", default-features = false }}
 serde = {{ version = "1", features = ["derive"] }}
 serde_json = "1"
 
 [dev-dependencies]
-ringwork-sim = {{ path = {simulator} }}"#
+ringwork-sim = {{ {simulator} }}"#
     );
     manifest_with(name, &dependencies)
 }
@@ -326,8 +363,11 @@ mod tests {
         assert!(code.contains("SERVICE: &str = \"shop\"") && code.contains("\"/shop/{user}\""));
         let code = entity_module("shop");
         assert!(code.contains("entity(\"shop\")") && code.ends_with("#[cfg(test)]\nmod tests;\n"));
-        assert!(entity_manifest("shop", Path::new("/a")).parse::<toml::Table>().is_ok());
-        assert!(manifest("shop", Path::new("/a \"b")).parse::<toml::Table>().is_ok());
+        let git =
+            Source::Git { url: "https://git.example/ringwork".to_owned(), revision: Some("v1".to_owned()) };
+        let manifest_of_git = entity_manifest("shop", &git).parse::<toml::Table>().unwrap();
+        assert_eq!(manifest_of_git["dependencies"]["ringwork"]["rev"].as_str(), Some("v1"));
+        assert!(manifest("shop", &Source::Path("a \"b".into())).parse::<toml::Table>().is_ok());
     }
 
     #[test]
@@ -336,34 +376,23 @@ mod tests {
     }
 
     #[test]
-    fn the_checkout_is_found_or_asked_for() {
-        let own = Path::new(env!("CARGO_MANIFEST_DIR"));
-        assert!(checkout(None, own).unwrap().join("Cargo.lock").exists());
-
-        // A wrong name is not replaced by a guess.
-        let refusal = checkout(Some(&own.join("src")), own).unwrap_err().to_string();
-        assert!(
-            refusal.ends_with("src is not a checkout of ringwork: name one with --ringwork DIR"),
-            "{refusal}"
-        );
-    }
-
-    #[test]
     fn a_project_fits_into_a_workspace() {
         let root = tempfile::tempdir().unwrap();
-        let note_for = |path: &str| {
+        let workspace_for = |path: &str| {
             let directory = root.path().join(path);
             fs::create_dir_all(directory.join("src")).unwrap();
             fs::write(directory.join("src/main.rs"), "").unwrap();
             fs::write(directory.join("Cargo.toml"), manifest_with("shop", "")).unwrap();
-            fit_into_workspace(&directory).unwrap().unwrap_or_default()
+            workspace_of(&directory.canonicalize().unwrap())
         };
-        assert_eq!(note_for("alone"), "");
+        assert_eq!(workspace_for("alone"), Workspace::None);
 
         fs::write(root.path().join("Cargo.toml"), "[workspace]\nmembers = [\"crates/*\"]\n").unwrap();
-        assert!(note_for("crates/shop").contains("is a member"));
-        assert!(note_for("shop").contains("is no member"));
-        assert_eq!(fit_into_workspace(&root.path().join("shop")).unwrap(), None, "cargo takes it now");
+        assert!(matches!(workspace_for("crates/shop"), Workspace::Joined(_)));
+        assert!(matches!(workspace_for("shop"), Workspace::Around(_)));
+
+        fs::write(root.path().join("shop/Cargo.toml"), manifest_with("shop", "") + OWN_WORKSPACE).unwrap();
+        assert_eq!(workspace_of(&root.path().join("shop").canonicalize().unwrap()), Workspace::None);
     }
 
     #[test]

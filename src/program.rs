@@ -5,6 +5,7 @@ use crate::reference::{self, Page};
 use crate::{create, services};
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_node::command::client::CliError;
+use ringwork_node::internal::cli::program::with_deploy;
 use ringwork_node::modules::Modules;
 use ringwork_node::program;
 use std::io::{Write, stderr, stdout};
@@ -18,12 +19,12 @@ Then, in another terminal: ringwork chat send ann hello
 
 A service of your own: ringwork new accounts --entity
 A cluster of three on this machine: ringwork dev
-Machines of your own: ringwork cluster --help";
+Machines of your own: ringwork deploy --help, or ringwork cluster --help";
 
 /// The `main` of the `ringwork` program.
 #[doc(hidden)]
 pub fn ringwork() -> ExitCode {
-    program::run_command(command_line(), built_in())
+    program::run_command(command_line(), with_deploy(built_in()))
 }
 
 /// The `main` of a program that is a node with chat, kv, search and `modules`. Without a command it starts, with the
@@ -33,7 +34,7 @@ pub fn run(modules: Modules) -> ExitCode {
 }
 
 fn command_line() -> clap::Command {
-    let commands = program::command_line(&built_in());
+    let commands = program::command_line(&with_deploy(built_in()));
     // The completions and man pages of a user's program must not describe it as ringwork.
     if PROGRAM.is_set() {
         return commands.about("A node with modules of its own");
@@ -44,9 +45,11 @@ fn command_line() -> clap::Command {
 
 fn built_in() -> Modules {
     let create = async |arguments| create::run(arguments, &mut stdout());
+    let vendor = async |arguments| create::vendor(arguments, &mut stdout());
     let bench = async |arguments| bench::run(arguments, monotonic(), &mut stdout(), &mut stderr()).await;
     services::all()
         .named_command("new", "Creates a project with an entity or another module of your own", create)
+        .named_command("vendor", "Copies the sources of ringwork into a project", vendor)
         .named_command("reference", "Prints a generated page of the manual", print_page)
         .named_command("completions", "Prints the completions for a shell", print_completions)
         .named_command("man", "Writes a man page for each command", write_man_pages)

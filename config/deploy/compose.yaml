@@ -1,23 +1,37 @@
-# Three nodes on one machine, without security. The dashboard is at http://127.0.0.1:8098/admin/ui.
+# Three secured nodes on one machine, with backups and Prometheus. They form their cluster by themselves.
 #
 #   docker compose -f config/deploy/compose.yaml up --build --wait
-#   docker compose -f config/deploy/compose.yaml exec n1 sh -c 'ringwork cluster plan && ringwork cluster commit'
-#   docker compose -f config/deploy/compose.yaml exec n1 ringwork wait safe     # also between two restarts
+#   docker compose -f config/deploy/compose.yaml exec n1 ringwork doctor --production
+#
+# The dashboard is at https://localhost:8098/admin/ui, and Prometheus at http://localhost:9090.
+# For a new release, run `up --build --wait n1`, then `exec n1 ringwork wait safe`, and the same for n2 and n3.
 name: ringwork
 
-x-node: &node
+x-program: &program
   build:
     context: ../..
     dockerfile: config/deploy/Dockerfile
-  restart: on-failure
+  restart: unless-stopped
+  read_only: true
+  tmpfs: [/tmp]
+
+x-node: &node
+  <<: *program
   stop_grace_period: 2m
   mem_limit: 1g
   ulimits:
     nofile: 65536
+  secrets: [authority.pem, authority-key.pem, monitor-token, backup-token]
 
 x-environment: &environment
   RINGWORK__CLUSTER__ADDRESS: 0.0.0.0:8099
   RINGWORK__CLUSTER__SEEDS: n1:8099,n2:8099,n3:8099
+  RINGWORK__CLUSTER__AUTOMATIC: "true"
+  RINGWORK__SECURITY__REQUIRED: "true"
+  RINGWORK__SECURITY__SECRET: /run/secrets
+  # For commands in the container.
+  RINGWORK_NODE: https://localhost:8098
+  RINGWORK_CERTIFICATES: /run/secrets
 
 services:
   n1:
@@ -26,7 +40,9 @@ services:
       <<: *environment
       RINGWORK__NODE__NAME: n1
       RINGWORK__CLUSTER__ADVERTISE: n1:8099
-    ports: ["127.0.0.1:8098:8098", "127.0.0.1:8087:8087"]
+    ports:
+      - 127.0.0.1:8098:8098
+      - 127.0.0.1:8087:8087
     volumes: ["n1:/var/lib/ringwork"]
   n2:
     <<: *node
@@ -45,7 +61,42 @@ services:
     ports: ["127.0.0.1:8118:8098"]
     volumes: ["n3:/var/lib/ringwork"]
 
+  # Copy this volume to another machine: it does not survive the loss of this one.
+  backup:
+    <<: *program
+    entrypoint: [sh, -c, "ringwork backup /var/lib/ringwork/backups && sleep 1d"]
+    init: true
+    depends_on:
+      n1: {condition: service_healthy}
+    healthcheck:
+      disable: true
+    environment:
+      RINGWORK_NODE: https://n1:8098
+      RINGWORK_CERTIFICATES: /run/secrets
+      RINGWORK_LOGIN_FILE: /run/secrets/backup-token
+    secrets: [authority.pem, backup-token]
+    volumes: ["backup:/var/lib/ringwork"]
+
+  prometheus:
+    image: prom/prometheus:v3.5.0
+    restart: unless-stopped
+    ports: ["127.0.0.1:9090:9090"]
+    secrets: [authority.pem, monitor-token]
+    volumes:
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./alerts.yml:/etc/prometheus/alerts.yml:ro
+      - prometheus:/prometheus
+
+# `ringwork deploy compose --out config/deploy` creates these files if they are missing.
+secrets:
+  authority.pem: {file: ./secret/authority.pem}
+  authority-key.pem: {file: ./secret/authority-key.pem}
+  monitor-token: {file: ./secret/monitor-token}
+  backup-token: {file: ./secret/backup-token}
+
 volumes:
   n1:
   n2:
   n3:
+  backup:
+  prometheus:

@@ -42,6 +42,14 @@ groups:
         annotations:
           summary: "Nodes have asked to join, and hold no copies of the data yet."
           description: "Run 'ringwork cluster plan' and 'ringwork cluster commit'."
+      - alert: RingworkAutomationWaits
+        expr: max by (job) (ringwork_automation_waiting) > 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster cannot change its membership by itself."
+          description: "'ringwork doctor' and the dashboard have the reason. See docs/automation.md."
       - alert: RingworkNotSettled
         expr: min by (job) (ringwork_settled) == 0
         for: 6h

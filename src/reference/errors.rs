@@ -365,6 +365,12 @@ pub(super) const CHANGES: &[Row] = &[
     ),
     (
         "409",
+        &["excluded"],
+        "the name of the joining node is in `cluster.excluded`",
+        "name it in `ringwork cluster keep`, or stop it",
+    ),
+    (
+        "409",
         &["already-leaving"],
         "the member is already leaving",
         "run `ringwork wait settled`; if the member does not come back, use `cluster force-remove`",

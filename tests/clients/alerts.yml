@@ -15,6 +15,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_automation_waiting{job="well"}', values: 1x100 0x500}
+      - {series: 'ringwork_automation_waiting{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkAutomationWaits", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_members{job="well", state="down"}', values: 0x600}
       - {series: 'ringwork_members{job="ill", state="down"}', values: 1x600}
     promql_expr_test:

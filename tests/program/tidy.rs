@@ -287,7 +287,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
     ),
     ("actors/http/src", &["percent", "visitors", "security", "front", "compat"]),
     ("actors/server/src", &["settings", "logging", "command", "modules", "operate", "server"]),
-    ("actors/cli/src", &["operate", "start", "config", "dev", "help", "program"]),
+    ("actors/cli/src", &["operate", "start", "config", "deploy", "dev", "help", "program"]),
     (
         "actors/entity/src",
         &[

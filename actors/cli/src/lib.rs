@@ -4,6 +4,7 @@
 //! This crate is internal: any release may change it. `ringwork-node` has the paths that earlier releases promised.
 
 pub mod config;
+pub mod deploy;
 pub mod dev;
 mod help;
 pub mod operate;

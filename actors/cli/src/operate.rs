@@ -6,6 +6,7 @@ pub mod cluster;
 pub(crate) mod compact;
 pub(crate) mod doctor;
 pub mod handoff;
+pub(crate) mod keep;
 pub(crate) mod loss;
 pub(crate) mod outbox;
 mod programs;

@@ -1,14 +1,16 @@
 //! The command line of a node program: the commands for operators, and those that its modules add.
 
 use crate::config::{self, ConfigCommand, ConfigCommandError};
+use crate::deploy;
 use crate::dev::{self, DevArguments};
 use crate::help::Renaming;
 use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
 use crate::operate::certificate::{self, CertificateArguments};
-use crate::operate::cluster::{self, ClusterArguments};
+use crate::operate::cluster::{self, CLUSTER_HELP, ClusterArguments, ClusterCommand};
 use crate::operate::compact::{self, CompactArguments};
 use crate::operate::doctor::{self, DoctorArguments};
 use crate::operate::handoff::{self, HandoffArguments};
+use crate::operate::keep::{self, KeepArguments};
 use crate::operate::loss::{self, AcceptLossArguments};
 use crate::operate::quarantine::{self, QuarantineArguments};
 use crate::operate::repair::{self, RepairArguments};
@@ -23,7 +25,7 @@ use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, conclude, conclude_in_json};
 use ringwork_server::command::source::refuse_url;
 use ringwork_server::modules::{CommandHelp, Modules, OwnCommand, ShownInHelp};
-use ringwork_server::settings::Settings;
+use ringwork_server::settings::{Settings, production};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -75,7 +77,8 @@ enum Command {
         command: ConfigCommand,
     },
     /// Joins nodes to a cluster, and changes it: stage, plan, commit.
-    Cluster(ClusterArguments),
+    #[command(subcommand, after_help = CLUSTER_HELP)]
+    Cluster(MembershipCommand),
     /// Shows partition ownership and preference lists.
     Ring(RingArguments),
     /// Shows and limits transfers between nodes.
@@ -118,6 +121,23 @@ enum Command {
     AcceptLoss(AcceptLossArguments),
 }
 
+/// The subcommands of `cluster`. Programs can list those of [`ClusterCommand`] in full, so it gets no new ones.
+#[derive(Subcommand)]
+enum MembershipCommand {
+    #[command(flatten)]
+    Manual(ClusterCommand),
+    /// Lets the automation remove all members but these, and waits for that.
+    Keep(KeepArguments),
+}
+
+/// Adds the command `deploy`, unless the program has its own.
+#[doc(hidden)]
+pub fn with_deploy(modules: Modules) -> Modules {
+    let program = deploy::Program::new(PROGRAM.as_str(), |command| modules.has_command(command));
+    let run = async move |arguments| deploy::run(arguments, &program, &mut std::io::stdout());
+    modules.extend(Modules::default().named_command("deploy", deploy::ABOUT, run))
+}
+
 /// The `main` of a program that is a node with `modules`. Without a command it starts, with the flags of
 /// `ringwork start`. It has the commands for operators, such as `status`, and `dev` runs a cluster of it on this
 /// machine. [`Modules::program`] states its name and version.
@@ -127,6 +147,7 @@ pub fn run(mut modules: Modules) -> ExitCode {
         Err(why) => return ExitCode::from(report(Err(CliError::Failed(why)), false)),
     };
     PROGRAM.set(&identity.name);
+    let modules = with_deploy(modules);
 
     // Clap takes only a static text as the version.
     let version: &'static str = identity.versions(env!("CARGO_PKG_VERSION")).leak();
@@ -303,6 +324,7 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::Config { sources, json, command } => {
             let sources = sources.sources()?;
             if let (ConfigCommand::Check, Ok(loaded)) = (&command, Settings::load(&sources)) {
+                production::check(&loaded.settings).map_err(CliError::Failed)?;
                 modules.made(&loaded.settings).map_err(CliError::Failed)?;
             }
             config::run(&command, &sources, json, out).map_err(|error| match error {
@@ -313,7 +335,10 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::Dev { arguments, tls, sites } => {
             dev::run_sites(arguments, tls, sites, out, &mut std::io::stderr()).await
         }
-        Command::Cluster(arguments) => cluster::run(arguments, out).await,
+        Command::Cluster(MembershipCommand::Manual(command)) => {
+            cluster::run(ClusterArguments { command }, out).await
+        }
+        Command::Cluster(MembershipCommand::Keep(arguments)) => keep::run(arguments, out).await,
         Command::Ring(arguments) => ring::run(arguments, out).await,
         Command::Handoff(arguments) => {
             let terminal = std::io::stdout().is_terminal();

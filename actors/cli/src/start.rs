@@ -16,8 +16,9 @@ use ringwork_server::settings::{Override, Settings, Sources, environment};
 use ringwork_store::engine::engine_log;
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Log filters name the program, not this crate.
@@ -210,18 +211,25 @@ async fn serve(
     );
     print_examples(settings, &served);
 
+    let mut starts_again = false;
     tokio::select! {
         () = any(stop_signals) => {}
         () = cut(lifeline.as_mut()) => {}
         ending = served.ending() => match ending {
             // Crash-only: the engine takes no more writes, and the next start recovers what it acknowledged.
             Ending::Failed(why) => return Err(failed(format!("the node ends: {why}"))),
-            Ending::Departed(why) => tracing::info!(target: LOG_TARGET, "{why}"),
+            Ending::Departed(why) => {
+                starts_again = core.automation().is_some_and(|automation| !automation.has_begun_to_leave());
+                match core.automation().filter(|automation| starts_again && automation.predecessor().is_none()) {
+                    Some(_) => tracing::warn!(target: LOG_TARGET, "this node was removed, and starts again as a new one"),
+                    None => tracing::info!(target: LOG_TARGET, "{why}"),
+                }
+            }
         },
     }
     tracing::info!(target: LOG_TARGET, "stopping: new work is refused, what is under way is finished");
     tokio::select! {
-        stopped = stop(served, log) => stopped,
+        stopped = stop(served, log) => stopped?,
         () = any(stop_signals) => {
             tracing::warn!(target: LOG_TARGET, "stopped at once by a second signal");
             log.finish();
@@ -229,6 +237,19 @@ async fn serve(
             std::process::exit(130);
         }
     }
+
+    if starts_again { Err(start_again(log)) } else { Ok(()) }
+}
+
+/// Replaces this process with a new run of the same command, in which the node has another identity. It keeps its
+/// process id, so a service manager sees no failure. Returns only if that has failed.
+fn start_again(log: &Log) -> CliError {
+    log.finish();
+    let mut words = std::env::args_os();
+    let name = words.next().unwrap_or_default();
+    let (Ok(error) | Err(error)) =
+        std::env::current_exe().map(|it| Command::new(it).arg0(name).args(words).exec());
+    failed(format!("the node has a new identity, and must be started again: {error}"))
 }
 
 fn dashboard_url(settings: &Settings, served: &Served) -> String {

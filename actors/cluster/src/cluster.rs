@@ -3,6 +3,8 @@
 //! changes by operators.
 
 pub mod administration;
+#[doc(hidden)]
+pub mod automation;
 pub mod claimant;
 pub mod compatibility;
 pub mod founding;

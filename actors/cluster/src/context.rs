@@ -6,6 +6,8 @@
 //! ones that update them (`cluster`, `repair`, `handoff`).
 
 #[doc(hidden)]
+pub mod automation;
+#[doc(hidden)]
 pub mod backlog;
 pub mod cluster_record;
 pub mod completeness;

@@ -255,7 +255,7 @@ impl<V: Vnode> Service<V> {
 
     fn not_serving(&self) -> Option<Refusal> {
         let node = &self.0.node;
-        if node.is_outside() {
+        if node.is_outside() || node.is_forming() {
             let why = format!(
                 "this node waits to be taken into a cluster; '{PROGRAM} cluster status' says how far it is"
             );

@@ -9,6 +9,10 @@ pub mod advice {
     pub use crate::advice::*;
 }
 
+pub mod automation {
+    pub use crate::cluster::membership::automation::*;
+}
+
 pub mod copies {
     pub use crate::routing::copies::*;
 }

@@ -176,6 +176,10 @@ pub enum Mutant {
     RaiseWithoutFilling,
     /// A member that has lost its data directory goes on serving the empty cluster that it has created.
     IgnoreOldMembers,
+    /// The automation removes or rebuilds a member without a majority, and whatever depends on its copies.
+    GiveUpLastCopy,
+    /// The automation creates a cluster although a seed does not answer.
+    FoundDespiteSilence,
 }
 
 impl Mutant {
@@ -299,6 +303,7 @@ pub fn planted(mutant: Mutant) -> bool {
     if cfg!(any(test, feature = "mutants"))
         || matches!(mutant, Mutant::ReplayAcrossGap | Mutant::TrustCutJournal | Mutant::ForgetSyncedCommits)
         || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
+        || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
     {
         return PLANTED.get() == Some(mutant);
     }

@@ -100,6 +100,7 @@ impl AppState {
         self.ready.load(Ordering::Relaxed)
             && !self.core.is_stopping()
             && !self.core.is_outside()
+            && !self.core.is_forming()
             && !access::is_locked(self)
             && !self.core.is_disk_hung()
     }

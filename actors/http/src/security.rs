@@ -15,7 +15,7 @@ pub mod proxies;
 mod tests;
 
 use crate::visitors::Visitors;
-use account::{ADMINISTRATOR, Accounts};
+use account::{ADMINISTRATOR, Account, Accounts};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
 use arc_swap::ArcSwap;
@@ -31,7 +31,7 @@ use ringwork_net::certificates::{Certificates, Details, Role};
 use ringwork_platform::locks::locked;
 use ringwork_platform::telemetry::Counter;
 use ringwork_platform::time::{Clock, Moment};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -134,6 +134,7 @@ pub struct Security {
     required: AtomicBool,
     certificates: Option<Arc<Certificates>>,
     accounts: ArcSwap<Accounts>,
+    accounts_of_secret: BTreeMap<String, Account>,
     classify: Vec<Classify>,
     started: Moment,
     clock: Clock,
@@ -172,6 +173,7 @@ impl Security {
             required: AtomicBool::new(false),
             certificates,
             accounts: ArcSwap::default(),
+            accounts_of_secret: BTreeMap::new(),
             classify,
             started: clock.moment(),
             clock,
@@ -186,6 +188,12 @@ impl Security {
             logins_failed: Counter::default(),
             requests_forbidden: Counter::default(),
         }
+    }
+
+    /// Accepts the tokens of these accounts, beside those of the cluster's users.
+    #[doc(hidden)]
+    pub fn with_accounts_of_secret(self, accounts_of_secret: BTreeMap<String, Account>) -> Self {
+        Self { accounts_of_secret, ..self }
     }
 
     /// Lets guests in.
@@ -232,7 +240,7 @@ impl Security {
 
     /// Loads the accounts from the cluster metadata.
     pub fn learn(&self, metadata: &Metadata) {
-        let accounts = Accounts::of(metadata);
+        let accounts = Accounts::of(metadata).with_those_of_secret(&self.accounts_of_secret);
         if *self.accounts.load_full() != accounts {
             self.accounts.store(Arc::new(accounts));
             self.changes.send_replace(());

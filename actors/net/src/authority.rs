@@ -63,7 +63,7 @@ fn parameters(
     holder: &Holder,
     hosts: &[String],
     now: Duration,
-    days: u32,
+    lifetime: Duration,
 ) -> Result<CertificateParams, AuthorityError> {
     let mut parameters = CertificateParams::default();
     for host in hosts {
@@ -91,7 +91,7 @@ fn parameters(
     parameters.distinguished_name.push(DnType::CommonName, holder.name.clone());
 
     parameters.not_before = date(now.saturating_sub(CLOCKS_DIFFER));
-    parameters.not_after = date(now + DAY * days);
+    parameters.not_after = date(now + lifetime);
     parameters.use_authority_key_identifier_extension = true;
     Ok(parameters)
 }
@@ -101,7 +101,7 @@ impl Authority {
     pub fn create(cluster: &str, now: Duration) -> Result<Issued, AuthorityError> {
         let holder =
             Holder { cluster: cluster.to_owned(), role: Role::Authority, name: "authority".to_owned() };
-        let mut parameters = parameters(&holder, &[], now, AUTHORITY_DAYS)?;
+        let mut parameters = parameters(&holder, &[], now, DAY * AUTHORITY_DAYS)?;
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
@@ -159,15 +159,25 @@ impl Authority {
         now: Duration,
         days: u32,
     ) -> Result<Issued, AuthorityError> {
+        self.for_node_during(name, hosts, now, DAY * days)
+    }
+
+    pub(super) fn for_node_during(
+        &self,
+        name: &str,
+        hosts: &[String],
+        now: Duration,
+        lifetime: Duration,
+    ) -> Result<Issued, AuthorityError> {
         let hosts: Vec<String> =
             hosts.iter().cloned().chain(OWN_HOSTS.map(str::to_owned)).chain([NODE_HOST.to_owned()]).collect();
         let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(Role::Node, name, &hosts, now, days, &usages)
+        self.issue(Role::Node, name, &hosts, now, lifetime, &usages)
     }
 
     /// A certificate for an operator, who may do everything on the nodes of the cluster.
     pub fn for_operator(&self, name: &str, now: Duration, days: u32) -> Result<Issued, AuthorityError> {
-        self.issue(Role::Operator, name, &[], now, days, &[ExtendedKeyUsagePurpose::ClientAuth])
+        self.issue(Role::Operator, name, &[], now, DAY * days, &[ExtendedKeyUsagePurpose::ClientAuth])
     }
 
     fn issue(
@@ -176,11 +186,11 @@ impl Authority {
         name: &str,
         hosts: &[String],
         now: Duration,
-        days: u32,
+        lifetime: Duration,
         usages: &[ExtendedKeyUsagePurpose],
     ) -> Result<Issued, AuthorityError> {
         let holder = Holder { cluster: self.cluster.clone(), role, name: name.to_owned() };
-        let mut parameters = parameters(&holder, hosts, now, days)?;
+        let mut parameters = parameters(&holder, hosts, now, lifetime)?;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate()?;

@@ -5,7 +5,9 @@
 //! A certificate says whose it is in a URI: `ringwork://CLUSTER/node/NAME`. The name of the cluster in it is chosen
 //! when the authority is created. So an authority that signs for two clusters does not make them one.
 
+use super::authority::Issued;
 use super::revocation::{Revocations, Shown};
+use super::secret::{self, AUTHORITY_KEY_FILE, SelfIssuing};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringwork_platform::locks::locked;
@@ -36,7 +38,8 @@ pub const KEY_FILE: &str = "key.pem";
 pub const HTTPS_CERTIFICATE_FILE: &str = "https-certificate.pem";
 /// Its private key.
 pub const HTTPS_KEY_FILE: &str = "https-key.pem";
-const FILES: [&str; 5] = [AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, HTTPS_CERTIFICATE_FILE, HTTPS_KEY_FILE];
+const FILES: [&str; 6] =
+    [AUTHORITY_FILE, AUTHORITY_KEY_FILE, CERTIFICATE_FILE, KEY_FILE, HTTPS_CERTIFICATE_FILE, HTTPS_KEY_FILE];
 
 /// The host name that the certificates of all nodes have. Nodes change their addresses, so they check this name and the
 /// URI instead.
@@ -226,11 +229,11 @@ struct Material {
     first_expiry: (Duration, &'static str),
 }
 
-fn wrong(path: &Path, why: impl fmt::Display) -> CertificateError {
+pub(super) fn wrong(path: &Path, why: impl fmt::Display) -> CertificateError {
     CertificateError { path: path.to_owned(), why: why.to_string() }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     let size = std::fs::metadata(path).map_err(|error| wrong(path, error))?.len();
     if size > FILE_BYTES_MAX {
         return Err(wrong(path, format!("it has {size} bytes, at most {FILE_BYTES_MAX} are read")));
@@ -269,7 +272,8 @@ fn read_authorities(path: &Path) -> Result<Arc<RootCertStore>, CertificateError>
 }
 
 impl Material {
-    fn read(directory: &Path) -> Result<Self, CertificateError> {
+    /// A certificate that was `issued` a moment ago takes the place of the one in the files.
+    fn read(directory: &Path, issued: Option<Issued>) -> Result<Self, CertificateError> {
         let file = |name| directory.join(name);
         let pair = |certificate, key_file| {
             let chain = read_certificates(&file(certificate))?;
@@ -282,7 +286,15 @@ impl Material {
                 }
             }
         };
-        let (chain, key) = pair(CERTIFICATE_FILE, KEY_FILE)?;
+        let (chain, key) = match issued {
+            Some(Issued { certificate, key }) => {
+                let unreadable = |error| wrong(directory, error);
+                let certificate =
+                    CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(unreadable)?;
+                (vec![certificate], PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unreadable)?)
+            }
+            None => pair(CERTIFICATE_FILE, KEY_FILE)?,
+        };
         let first = chain.first().map_or(&[][..], |first| first);
         let details = Details::of(first).map_err(|why| wrong(&file(CERTIFICATE_FILE), why))?;
         let https = file(HTTPS_CERTIFICATE_FILE)
@@ -320,7 +332,7 @@ pub struct OwnCertificate {
     pub(super) from_nodes: Arc<ServerConfig>,
     /// For connections of clients. They may show a certificate of the cluster.
     pub from_clients: Arc<ServerConfig>,
-    shown: Option<Shown>,
+    pub(super) shown: Option<Shown>,
 }
 
 impl OwnCertificate {
@@ -372,6 +384,8 @@ pub struct Certificates {
     directory: PathBuf,
     /// The node that they have to be for.
     node: Option<String>,
+    /// Set if the directory has the cluster's secret, and no certificate of the node.
+    issuing: Option<SelfIssuing>,
     current: ArcSwapOption<OwnCertificate>,
     files: Mutex<Files>,
     required: AtomicBool,
@@ -396,9 +410,30 @@ impl Certificates {
 
     /// As `open`, and refuses certificates that are for another node than this one.
     pub fn open_for(directory: &Path, node: Option<&str>) -> Result<Arc<Self>, CertificateError> {
+        Self::open_with(directory, node, None)
+    }
+
+    /// Signs the node's certificate with the secret in `directory`. [`Self::read_again`] renews it when that is due.
+    #[doc(hidden)]
+    pub fn open_secret(directory: &Path, issuing: SelfIssuing) -> Result<Arc<Self>, CertificateError> {
+        Self::open_with(directory, None, Some(issuing))
+    }
+
+    /// Whether the node signs its own certificates.
+    #[doc(hidden)]
+    pub fn are_self_issued(&self) -> bool {
+        self.issuing.is_some()
+    }
+
+    fn open_with(
+        directory: &Path,
+        node: Option<&str>,
+        issuing: Option<SelfIssuing>,
+    ) -> Result<Arc<Self>, CertificateError> {
         let certificates = Self {
             directory: directory.to_owned(),
             node: node.map(str::to_owned),
+            issuing,
             current: ArcSwapOption::empty(),
             files: Mutex::default(),
             required: AtomicBool::new(false),
@@ -423,16 +458,20 @@ impl Certificates {
         };
         let stamps = FILES.map(stamp);
         let mut files = locked(&self.files);
-        if files.stamps == Some(stamps) {
+        let issuing = self.issuing.as_ref();
+        let is_due =
+            issuing.zip(self.current()).is_some_and(|(issuing, own)| issuing.is_due(own.details.expires));
+        if files.stamps == Some(stamps) && !is_due {
             return Ok(false);
         }
 
         // Without a certificate the node goes on with the one that it has: the files may be replaced just now.
-        if !self.directory.join(CERTIFICATE_FILE).exists() {
+        if issuing.is_none() && !self.directory.join(CERTIFICATE_FILE).exists() {
             return Ok(false);
         }
 
-        let material = Material::read(&self.directory)?;
+        let issued = issuing.map(|issuing| issuing.issue(&self.directory)).transpose()?;
+        let material = Material::read(&self.directory, issued)?;
         let certificate = self.directory.join(CERTIFICATE_FILE);
         if material.details.holder.role != Role::Node {
             let why = format!("it is for {}, and a node needs one for a node", material.details.holder);
@@ -504,8 +543,8 @@ impl fmt::Debug for Certificates {
     }
 }
 
-/// How a client connects to nodes: with the certificates in `directory`, which may be those of an operator. Without a
-/// certificate of its own in it, only the nodes show theirs. `also_trusted` are more authorities, for nodes that show
+/// How a client connects to nodes: with the certificates in `directory`, which may be those of an operator, or the
+/// cluster's secret. With neither, only the nodes show theirs. `also_trusted` are more authorities, for nodes that show
 /// clients a certificate from elsewhere.
 pub fn for_client(
     directory: &Path,
@@ -520,12 +559,14 @@ pub fn for_client(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .map_err(unusable)?;
-    let own = directory.join(CERTIFICATE_FILE);
-    if !own.exists() {
+    let has_own = directory.join(CERTIFICATE_FILE).exists();
+    let has_secret = !has_own && secret::is_in(directory);
+    let issued = has_secret.then(|| secret::issue_for_operator(directory)).transpose()?;
+    if !has_own && !has_secret {
         let authorities = read_authorities(&directory.join(AUTHORITY_FILE))?;
         return Ok(Arc::new(builder.with_root_certificates(with_others(authorities)).with_no_client_auth()));
     }
-    let Material { authorities, chain, key, .. } = Material::read(directory)?;
+    let Material { authorities, chain, key, .. } = Material::read(directory, issued)?;
     let config = builder.with_root_certificates(with_others(authorities)).with_client_auth_cert(chain, key);
     config.map(Arc::new).map_err(unusable)
 }

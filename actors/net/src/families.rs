@@ -69,6 +69,10 @@ pub const RECORD: u16 = 23;
 /// A member tells a stranger which node it has expected at that address: `displaced`. Allowed for guests. Releases that
 /// do not know it drop it.
 pub const EXPECTED: u16 = 24;
+/// A node with an empty volume asks whether it may go on as the member that has its name: `automation`. Allowed for
+/// guests. Releases that do not know it drop it.
+#[doc(hidden)]
+pub const SUCCESSION: u16 = 25;
 
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;

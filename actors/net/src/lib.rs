@@ -33,6 +33,8 @@ pub mod peer_state;
 mod pending;
 #[doc(hidden)]
 pub mod revocation;
+#[doc(hidden)]
+pub mod secret;
 mod socket;
 mod tls;
 mod transfer;

@@ -2,15 +2,18 @@
 //! certificate by its serial number, or all certificates of a holder that were issued before some time.
 
 use super::authority::CLOCKS_DIFFER;
-use super::certificates::Details;
+use super::certificates::{Details, OwnCertificate};
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName};
+use ringwork_core::ids::NodeId;
 use ringwork_core::wire::{Wire, from_stored, stored};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
 pub const NAMESPACE: &str = "revocations";
+/// By node id, the certificates of members that have joined under another name than the one in their certificate.
+const RENAMED_NAMESPACE: &str = "renamed-certificates";
 
 /// The fields that identify a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -113,6 +116,38 @@ impl Revocations {
     }
 }
 
+/// Protects the certificate of a node whose name still belongs to the member that it is to replace. The removal of
+/// that member would revoke it.
+#[doc(hidden)]
+pub fn spare_own(metadata: &mut Metadata, state: &ClusterState, me: NodeId, own: &OwnCertificate, at: At) {
+    let is_renamed =
+        |own: &&Shown| state.member(me).is_some_and(|it| *it.name.value() != own.details.holder.name);
+    let (Some(own), Ok(namespace)) = (own.shown.as_ref().filter(is_renamed), RENAMED_NAMESPACE.try_into())
+    else {
+        return;
+    };
+
+    let key = me.to_string();
+    let value = stored(&Revocation::of_older_than(own)).unwrap_or_default();
+    let is_noted = metadata.namespace(&namespace).and_then(|entries| entries.value(&key)) == Some(&value[..]);
+    if !is_noted && let Err(error) = metadata.put(&namespace, &key, value, at) {
+        tracing::warn!(%error, "cannot record the certificate of this node");
+    }
+}
+
+/// When the oldest certificate of this holder was issued that a present member uses.
+fn oldest_in_use(metadata: &Metadata, state: &ClusterState, holder: &str) -> Option<u64> {
+    let entries = metadata.namespace(&RENAMED_NAMESPACE.try_into().ok()?)?;
+    let of_member =
+        |(member, _): (NodeId, _)| from_stored::<Revocation>(entries.value(&member.to_string())?).ok();
+    state
+        .members()
+        .filter_map(of_member)
+        .filter(|entry| entry.holder == holder)
+        .filter_map(|it| it.issued_before)
+        .min()
+}
+
 /// Revokes the certificates that removed members have. A new node with the same name needs a new one.
 pub fn revoke_removed(metadata: &mut Metadata, state: &ClusterState, at: At) {
     let Ok(namespace) = NamespaceName::try_from(NAMESPACE) else { return };
@@ -125,10 +160,9 @@ pub fn revoke_removed(metadata: &mut Metadata, state: &ClusterState, at: At) {
             continue;
         }
 
-        let issued_before = Some(at.now.milliseconds() / 1000);
-        if let Err(error) = (Revocation { holder: format!("node {name}"), serial: None, issued_before })
-            .put(metadata, &key, at)
-        {
+        let holder = format!("node {name}");
+        let issued_before = oldest_in_use(metadata, state, &holder).or(Some(at.now.milliseconds() / 1000));
+        if let Err(error) = (Revocation { holder, serial: None, issued_before }).put(metadata, &key, at) {
             tracing::warn!(%error, name, "cannot revoke the certificate of a removed node");
         }
     }

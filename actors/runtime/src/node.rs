@@ -12,6 +12,7 @@ mod groups;
 mod healing;
 mod identity;
 mod keyspaces;
+mod next_identity;
 mod old_data;
 mod options;
 mod rebuild;
@@ -28,6 +29,7 @@ pub use options::{ClusterOptions, DataLocation, NodeOptions};
 use ringwork_cluster::cluster::administration::Administration;
 use ringwork_cluster::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
 use ringwork_cluster::cluster::ring_manager::RingManager;
+use ringwork_cluster::context::automation::AutomationOptions;
 use ringwork_cluster::context::entity_hooks::EntityBuilder;
 use ringwork_cluster::context::handoff_monitor::TransferPriority;
 use ringwork_cluster::context::modules::{HostedEffect, Reachable};
@@ -90,6 +92,7 @@ pub struct NodeBuilder {
     settings: Vec<RunTimeSetting>,
     pub(crate) takes_any_ring_size: bool,
     pub(crate) transfer_priority: TransferPriority,
+    automation: Option<AutomationOptions>,
     accepts_loss: bool,
     salvaged_directory: Option<PathBuf>,
     dropped_modules: Vec<String>,
@@ -175,6 +178,8 @@ pub struct Node {
     hosted: Services,
     ring_manager: Postbox<RingManager>,
     agent: Option<Postbox<GossipAgent>>,
+    /// `None` without a cluster address.
+    old_data: Option<Arc<old_data::OldDataCheck>>,
     directory: Option<PathBuf>,
     identity: Identity,
     lock: Option<identity::DirectoryLock>,
@@ -193,6 +198,7 @@ impl Node {
             settings,
             takes_any_ring_size: false,
             transfer_priority,
+            automation: None,
             accepts_loss: false,
             salvaged_directory: None,
             dropped_modules: Vec::new(),
@@ -292,9 +298,11 @@ impl Node {
         }
         self.core.storage.stop().await?;
         self.core.store.prepare_to_close();
+        self.old_data.iter().for_each(|old_data| old_data.store_at_stop());
         if let Some(directory) = &self.directory {
             self.identity.stopped_cleanly = true;
             self.identity.keep(directory)?;
+            next_identity::record(&self.core, directory)?;
         }
 
         // Drop the references that the parts hold to the node, so that it can be freed.

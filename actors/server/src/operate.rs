@@ -1,6 +1,7 @@
 //! The routes for operators: health, metrics, the dashboard, and all below `/admin`.
 
 mod admin;
+pub(crate) mod automation;
 pub mod backup;
 pub mod compact;
 mod dashboard;

@@ -2,11 +2,13 @@
 //! them in order. It chooses the number of threads and decides when the node is ready. It is independent of the command
 //! line.
 
+mod security;
 mod visitors;
 
 use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::settings::methods::MethodSettings;
+use crate::settings::production::{self, AutomationSettings};
 use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::scrub::ScrubSettings;
 use crate::settings::streams::StreamSettings;
@@ -14,20 +16,19 @@ use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::web;
 use futures_util::future::LocalBoxFuture;
+use ringwork_cluster::context::automation::AutomationOptions;
 use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriority};
 use ringwork_cluster::context::repair_monitor::RepairSettings;
 use ringwork_cluster::context::run_time_settings::RunTimeSetting;
-use ringwork_core::cluster::metadata::Family;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::store::Store;
 use ringwork_core::ring::{RingSize, RingSizeError};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
 use ringwork_http::front::listener::{self, Bounds, Configure, Listeners};
 use ringwork_http::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, access, spare};
-use ringwork_http::security::proxies::Proxies;
-use ringwork_http::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
+use ringwork_http::security::Security;
 use ringwork_net::Transport;
-use ringwork_net::certificates::{CertificateError, Certificates};
+use ringwork_net::certificates::CertificateError;
 use ringwork_platform::open_files;
 use ringwork_platform::randomness::Randomness;
 use ringwork_platform::spawner::Placement;
@@ -36,6 +37,9 @@ use ringwork_runtime::node::{
     ClusterOptions, DataLocation, Ending, Node, NodeBuilder, NodeLimits, NodeOptions, StartError,
 };
 use ringwork_store::{Durability, QueueLimits};
+use security::{
+    accounts_of_secret, certificates, follow_accounts, proxies_setting, security_setting, warn_if_open,
+};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -213,6 +217,7 @@ async fn start_serving(
     modules: Modules,
 ) -> Result<Served, ServeError> {
     let Start { recovery, run_time, owns_process } = start;
+    production::check(settings).map_err(ServeError::Module)?;
     let wanted = settings.http.address;
     let refused = |source| ServeError::Listen { address: wanted, source };
     // Before anything else: a second node on this address must not touch the first one's data.
@@ -225,6 +230,7 @@ async fn start_serving(
         .transpose()?;
 
     let certificates = certificates(settings)?;
+    let accounts_of_secret = accounts_of_secret(settings).map_err(ServeError::Module)?;
     let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
     options.transport = Transport::secured(certificates.clone());
     options.rebuild = recovery.rebuilds;
@@ -246,8 +252,9 @@ async fn start_serving(
         .and_then(|routes| visitors::of(settings, routes, connections_max))
         .map_err(ServeError::Module)?;
 
-    let security =
-        Security::new(Some(certificates), hosted.permissions(), Clock::system()).with_visitors(visitors);
+    let security = Security::new(Some(certificates), hosted.permissions(), Clock::system())
+        .with_accounts_of_secret(accounts_of_secret)
+        .with_visitors(visitors);
     security.require(settings.security.required);
     let security = Arc::new(security);
     let run_time =
@@ -263,6 +270,7 @@ async fn start_serving(
     let memory = MemoryShares::of(settings);
     states.memory_bytes_max = memory.total_bytes;
     states.add(crate::settings::shared::values(settings));
+    states.add(operate::automation::LastScrape::default());
     if let Some(space) = node.core().store.space() {
         space.limit(free_bytes_min(settings, space.usage().disk_bytes), memory.unflushed_bytes);
     }
@@ -338,6 +346,14 @@ fn member_builder(settings: &Settings, options: NodeOptions) -> NodeBuilder {
         crate::settings::TransferPriority::Requests => TransferPriority::Requests,
         crate::settings::TransferPriority::Transfers => TransferPriority::Transfers,
     });
+    let AutomationSettings { automatic, expected_nodes, remove_after } = settings.section();
+    let remove_after = remove_after.limit().map(|span| span.duration());
+    let builder = if automatic {
+        builder.automatic(AutomationOptions { expected_nodes, remove_after })
+    } else {
+        builder
+    };
+
     let scrub = settings.section::<ScrubSettings>();
     let builder = builder.scrub_every(scrub.scrub_interval.duration(), scrub.scrub_bytes_per_second.bytes());
 
@@ -426,78 +442,6 @@ fn state_of(
         security,
         allowed_origins: settings.http.allowed_origins.clone(),
         has_operators_address: !settings.http.operators_address.is_empty(),
-    }
-}
-
-/// Opens the certificate directory. It may be empty unless security is required.
-fn certificates(settings: &Settings) -> Result<Arc<Certificates>, ServeError> {
-    let directory = settings.security.directory(&settings.node.data_dir);
-    let certificates = Certificates::open_for(&directory, Some(&settings.node.name))?;
-    if settings.security.required && certificates.current().is_none() {
-        return Err(ServeError::Open(directory));
-    }
-    certificates.require(settings.security.required);
-    Ok(certificates)
-}
-
-/// `security.required`, which operators can set while nodes run.
-fn security_setting(settings: &Settings, security: &Arc<Security>) -> RunTimeSetting {
-    let configured = settings.security.required;
-    let read = move |text: &str| match text.parse::<bool>() {
-        Ok(false) if configured => Err("the configuration of this node requires it".to_owned()),
-        Ok(required) => Ok(required),
-        Err(_) => Err("it takes true or false".to_owned()),
-    };
-    let security = security.clone();
-    RunTimeSetting {
-        key: SECURITY_REQUIRED.to_owned(),
-        family: Family::Settings,
-        takes: "true or false".to_owned(),
-        configured: configured.to_string(),
-        check: Box::new(move |text| read(text).map(|_| ())),
-        apply: Box::new(move |text| read(text).map(|required| security.require(required))),
-    }
-}
-
-/// `security.trusted_proxies`, which is set only while nodes run.
-fn proxies_setting(security: &Arc<Security>) -> RunTimeSetting {
-    let security = security.clone();
-    RunTimeSetting {
-        key: TRUSTED_PROXIES.to_owned(),
-        family: Family::Settings,
-        takes: "addresses and networks, such as 127.0.0.1,10.0.0.0/24; or none".to_owned(),
-        configured: "none".to_owned(),
-        check: Box::new(|text| Proxies::parse(text).map(drop)),
-        apply: Box::new(move |text| Proxies::parse(text).map(|proxies| security.trust(proxies))),
-    }
-}
-
-/// Keeps the accounts in sync with the cluster metadata until the node stops.
-fn follow_accounts(node: &Node, security: &Arc<Security>, mut closes: watch::Receiver<bool>) {
-    let (mut changes, security) = (node.core().metadata.subscribe(), security.clone());
-    let core = node.core().clone();
-    security.follow(&core.metadata);
-    actix_rt::spawn(async move {
-        loop {
-            tokio::select! {
-                changed = changes.changed() => if changed.is_err() { return },
-                _ = closes.wait_for(|closes| *closes) => return,
-            }
-            security.follow(&core.metadata);
-        }
-    });
-}
-
-fn warn_if_open(settings: &Settings, security: &Security) {
-    let addresses = [settings.http.address, settings.cluster.address];
-    let has_certificates = security.certificates().is_some_and(|own| own.current().is_some());
-    let is_reached = addresses.iter().any(|address| !address.ip().is_loopback());
-    if !security.is_required() && (is_reached || has_certificates) {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "this node is open: everybody who reaches its ports can read and change all data; docs/security.md says \
-             how to secure it"
-        );
     }
 }
 
@@ -679,6 +623,13 @@ fn node_options(
 
 /// Options of a node inside another program: its data on disk and its cluster as `settings` say, without HTTP.
 pub fn options(settings: &Settings, placement: Placement) -> Result<NodeOptions, ServeError> {
+    production::check(settings).map_err(ServeError::Module)?;
+    if settings.section::<AutomationSettings>().automatic || security::secret(settings).is_some() {
+        let why =
+            "cluster.automatic and security.secret need a node that serves HTTP: start it with server::serve";
+        return Err(ServeError::Module(why.to_owned()));
+    }
+
     let mut options = node_options(settings, keep_of(settings), placement)?;
     options.cluster = Some(cluster_options(settings));
     Ok(options)

@@ -15,6 +15,8 @@ mod kind;
 mod layer;
 pub(crate) mod methods;
 mod problem;
+#[doc(hidden)]
+pub mod production;
 mod reference;
 #[doc(hidden)]
 pub mod resources;
@@ -29,6 +31,8 @@ pub(crate) mod visitors;
 
 #[doc(hidden)]
 pub use declared::{Rule, SettingsOfModule};
+#[doc(hidden)]
+pub use endpoint::is_endpoint;
 #[doc(hidden)]
 pub use file::CONFIG_FILE_BYTES_MAX;
 #[doc(hidden)]

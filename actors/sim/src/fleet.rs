@@ -16,7 +16,7 @@ use ringwork_runtime::node::{
     ClusterOptions, DataLocation, Ending, Node, NodeBuilder, NodeCore, NodeOptions,
 };
 use ringwork_server::server::{trial_options, wait_for_former_members, wait_for_members};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,6 +32,9 @@ const STOP_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct Machine {
     disk: Disk,
+    /// What the node finds instead while its disk is not mounted.
+    mount_point: OnceCell<Disk>,
+    is_unmounted: Cell<bool>,
     starts: Cell<u64>,
     host: RefCell<Option<Host>>,
     core: RefCell<Option<Arc<NodeCore>>>,
@@ -56,6 +59,11 @@ impl Machine {
         self.node.replace(Some(node));
 
         let (Ending::Failed(why) | Ending::Departed(why)) = core.ending().await;
+        // Only a graceful stop prepares the next start of such a node.
+        let has_departed = matches!(*core.ending.borrow(), Some(Ending::Departed(_)));
+        if let Some(node) = self.node.take().filter(|_| has_departed && core.automation().is_some()) {
+            node.stop(STOP_WITHIN).await?;
+        }
         Ok(why)
     }
 }
@@ -69,6 +77,7 @@ pub struct Fleet {
     seed: u64,
     modules: fn(NodeBuilder) -> NodeBuilder,
     quorum: Cell<QuorumDefaults>,
+    shared_seeds: Cell<u16>,
 }
 
 impl Fleet {
@@ -91,6 +100,7 @@ impl Fleet {
                 seed,
                 modules,
                 quorum: Cell::new(trial_options(Placement::Here).quorum),
+                shared_seeds: Cell::new(0),
             });
 
             let result = script(fleet.clone()).await;
@@ -111,7 +121,8 @@ impl Fleet {
     }
 
     fn options(&self, number: u16) -> NodeOptions {
-        let Machine { disk, starts, .. } = self.machine(number);
+        let disk = self.disk(number);
+        let starts = &self.machine(number).starts;
         disk.faults.usual_ms.store(COMMIT_MS, Relaxed);
         starts.set(starts.get() + 1);
 
@@ -127,7 +138,9 @@ impl Fleet {
             cluster: Some(ClusterOptions {
                 listen: wide_address_of(number),
                 advertise: None,
-                seeds: Vec::from_iter((number > 0).then(|| wide_address_of(0).to_string())),
+                seeds: (0..self.shared_seeds.get().max(number.min(1)))
+                    .map(|seed| wide_address_of(seed).to_string())
+                    .collect(),
                 location: Some(format!("zone{}", number % ZONES)),
             }),
             clock: Clock::of(self.clock.clone()),
@@ -159,9 +172,29 @@ impl Fleet {
         self.quorum.set(QuorumDefaults::of(copies));
     }
 
+    /// Makes the first `count` machines the seeds of all, for the starts from now on.
+    pub fn share_seeds(&self, count: u16) {
+        self.shared_seeds.set(count);
+    }
+
+    /// The network, in which a machine has its own number.
+    pub fn network(&self) -> &SimulatedNetwork {
+        &self.network
+    }
+
     /// The disk of a machine.
     pub fn disk(&self, number: u16) -> &Disk {
-        &self.machine(number).disk
+        let Machine { disk, mount_point, is_unmounted, .. } = self.machine(number);
+        if is_unmounted.get() { mount_point.get_or_init(Disk::default) } else { disk }
+    }
+
+    /// Unmounts the disk of a node that does not run, so that it finds an empty one, or mounts it again.
+    pub fn set_mounted(&self, number: u16, is_mounted: bool) {
+        self.machine(number).is_unmounted.set(!is_mounted);
+        self.machine(number)
+            .mount_point
+            .get()
+            .inspect(|empty| empty.put_back(&Disk::default().copy(), false));
     }
 
     /// Damages the record that is `back` before the last one in the journal of a node that does not run.

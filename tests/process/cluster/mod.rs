@@ -1,6 +1,7 @@
 //! Several nodes on one machine, run as an operator would. Tests cluster formation, service while nodes are killed,
 //! paused or cut off, and the stored data afterwards.
 
+mod automation;
 mod backup;
 mod by_hand;
 mod changes;

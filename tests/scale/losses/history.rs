@@ -30,13 +30,24 @@ pub(crate) struct History {
     acknowledged: RefCell<Vec<Record>>,
     /// Each request of the load holds it for reading.
     requests: tokio::sync::RwLock<()>,
+    /// The load does not ask these nodes.
+    avoided: RefCell<Vec<u16>>,
 }
 
 impl History {
     pub(crate) fn new(fleet: Rc<Fleet>, seed: u64) -> Self {
         println!("seed {seed}");
-        let (nodes, copies, keys, acknowledged, requests) = Default::default();
-        Self { fleet, nodes, copies, draw: Draw::from_seed(seed).into(), keys, acknowledged, requests }
+        let (nodes, copies, keys, acknowledged, requests, avoided) = Default::default();
+        Self {
+            fleet,
+            nodes,
+            copies,
+            draw: Draw::from_seed(seed).into(),
+            keys,
+            acknowledged,
+            requests,
+            avoided,
+        }
     }
 
     pub(crate) fn note(&self, what: &str) {
@@ -88,10 +99,14 @@ impl History {
 
     /// As `ringwork wait safe`, but a cluster with too few nodes or copies to spare one passes, too.
     pub(crate) async fn wait_safe(&self) {
+        self.wait_safe_at(&Vec::from_iter(0..self.nodes.get())).await;
+    }
+
+    pub(crate) async fn wait_safe_at(&self, nodes: &[u16]) {
         let can_spare_one = self.nodes.get() >= 3 && self.copies.get() >= 3;
         let matters =
             move |why: &String| can_spare_one || !(why.contains("only copies") || why.contains("voter"));
-        for node in 0..self.nodes.get() {
+        for &node in nodes {
             let check = async move |core: &NodeCore| {
                 Safety::of(core).await.obstacles.into_iter().find(matters).map_or(Ok(()), Err)
             };
@@ -173,10 +188,23 @@ impl History {
     /// Writes, reads and lists at random nodes, without end. Each module has a client of its own, so that one which
     /// waits does not hold up the others.
     pub(crate) async fn load(&self) {
+        self.load_with_pauses(300).await;
+    }
+
+    /// Keeps the load away from these nodes, and waits for the requests that are under way.
+    pub(crate) async fn avoid(&self, nodes: &[u16]) {
+        self.avoided.replace(nodes.to_vec());
+        drop(self.requests.write().await);
+    }
+
+    pub(crate) async fn load_with_pauses(&self, pause_ms_max: usize) {
         let client = async |kind| loop {
-            self.pause_up_to(300).await;
+            self.pause_up_to(pause_ms_max).await;
             let _running = self.requests.read().await;
-            let _ = self.request(self.any_node(), kind).await;
+            let node = self.any_node();
+            if !self.avoided.borrow().contains(&node) {
+                let _ = self.request(node, kind).await;
+            }
         };
         futures_util::future::join_all(KINDS.map(&client)).await;
     }

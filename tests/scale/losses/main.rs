@@ -5,10 +5,12 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a panic fails the test, which prints its history
 
+mod automation;
 #[path = "../client.rs"]
 mod client;
 mod episodes;
 mod history;
+mod retention;
 
 use history::History;
 use ringwork_core::mutant::{Mutant, plant};
@@ -25,7 +27,7 @@ const RING_SIZES: [u32; 2] = [15, 30];
 /// Returns the first violation.
 fn run(seed: u64) -> Result<(), String> {
     let ring_size = RING_SIZES[usize::from(seed % 16 == 15)];
-    let run = || {
+    first_violation(|| {
         Fleet::run(seed, NODES_MAX, ring_size, client::modules, async |fleet| {
             let history = History::new(fleet, seed);
             tokio::select! {
@@ -34,19 +36,27 @@ fn run(seed: u64) -> Result<(), String> {
                 () = episodes::play(&history, seed) => {}
             }
         })
-    };
+    })
+}
+
+fn first_violation(run: impl FnOnce() + std::panic::UnwindSafe) -> Result<(), String> {
     std::panic::catch_unwind(run).map_err(|panic| panic.downcast_ref().cloned().unwrap_or_default())
 }
 
-#[test]
-fn seeds_pass() {
-    let seeds = std::env::var("LOSS_SEEDS").map_or(SEEDS, |chosen| {
+/// Runs the seeds that the environment variable names, or else the usual ones.
+fn assert_seeds_pass(variable: &str, usual: Range<u64>, run: fn(u64) -> Result<(), String>) {
+    let seeds = std::env::var(variable).map_or(usual, |chosen| {
         let (first, end) = chosen.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
 
     let failed = Vec::from_iter(seeds.filter_map(|seed| Some(format!("seed {seed}: {}", run(seed).err()?))));
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+#[test]
+fn seeds_pass() {
+    assert_seeds_pass("LOSS_SEEDS", SEEDS, run);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use ringwork_net::authority::{Authority, AuthorityError, Issued};
 use ringwork_net::certificates::{
     AUTHORITY_FILE, CERTIFICATE_FILE, Details, HTTPS_CERTIFICATE_FILE, Holder, KEY_FILE, Role, Summary,
 };
+use ringwork_net::secret::{AUTHORITY_KEY_FILE, OPERATOR};
 use ringwork_platform::randomness::Randomness;
 use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{CliError, NodeArguments, json_line, printable, write_line};
@@ -29,10 +30,6 @@ Examples:
   scp -r certificates/n1 10.0.0.1:data/certificates";
 
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
-/// The private key of the authority.
-const AUTHORITY_KEY_FILE: &str = "authority-key.pem";
-/// The name of the operator certificate and of its directory.
-const OPERATOR: &str = "operator";
 
 /// Arguments of `ringwork cert`.
 #[derive(Debug, clap::Args)]

@@ -25,7 +25,7 @@ pub(crate) use violations::{Alike, violations};
 /// Timeout for a request that involves the claimant. It exceeds the node's own deadlines.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-const CLUSTER_HELP: &str = "\
+pub(crate) const CLUSTER_HELP: &str = "\
 Changes are staged, reviewed as a plan, and committed together. Any member accepts these commands.
 
 Example:

@@ -1,6 +1,8 @@
 //! `ringwork doctor`: checks the limits, clocks, disks, certificates and placement of a whole cluster, and says what to
 //! do about each finding.
 
+mod production;
+
 use super::cluster::understood;
 use super::programs::unfinished_deploy;
 use super::status::safety_of;
@@ -53,6 +55,9 @@ const BACKLOG_AGES_MS: [u64; 2] = [3000, 600_000];
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct DoctorArguments {
+    /// Also check the list in docs/production.md: logins, copies, backups, monitoring, zones and limits.
+    #[arg(long)]
+    production: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -391,6 +396,7 @@ fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs,
     findings.check_jobs(failing);
     findings.check_visitor_tokens(overview);
     findings.check_settings(overview);
+    findings.check_automation(overview);
     for (name, report) in &overview.reports {
         findings.check_backlogs(name, report);
         findings.check_limits(name, report);
@@ -455,12 +461,21 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
 
     let mut findings = Findings(examine(&overview, &ring, &failing));
     findings.check_data(&safety, lost_groups);
-    let Findings(findings) = findings;
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
+    if arguments.production {
+        let status = if has_entities { Some(client.get("/admin/entities").await?) } else { None };
+        findings
+            .check_production(&overview, status.is_some_and(|it| it["lags"]["archive_seconds"].is_null()));
+    }
+    let Findings(findings) = findings;
+
     let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
     checks.extend(overview.reports.values().any(|report| report.visitors.is_some()).then_some("visitors"));
     checks.extend(overview.replication.is_some().then_some("replication"));
+    checks
+        .extend(overview.reports.values().any(|report| report.automation.is_some()).then_some("automation"));
+    checks.extend(arguments.production.then_some("production"));
     if arguments.node.json {
         write_line(output, &json_line(&json!({ "checks": checks, "findings": findings })))?;
     }

@@ -3,8 +3,11 @@
 //! a member. So a node that creates a cluster while some seeds are silent goes on asking them, and if they have a
 //! cluster, it joins that with the data that it has stored meanwhile. This module decides which node creates a cluster,
 //! and which of two clusters joins the other. `joining` has the join itself.
+//!
+//! With `cluster.automatic` nobody is there to repair a wrong guess, so the first seed waits for all others instead.
 
 use crate::cluster::administration::AdministrationRefusal;
+use crate::cluster::automation::ask_for_succession;
 use crate::cluster::joining::{JoinData, NotJoined, Why, enter, holds_everything, refuse_if_it_holds_data};
 use crate::cluster::ring_manager::RingManager;
 use crate::cluster::twin::{end_if_twin, twin_text};
@@ -14,6 +17,7 @@ use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
 use ringwork_net::families;
 use ringwork_net::{Answering, Channel, Network, Responder};
@@ -31,6 +35,9 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// How long the first seed waits for silent seeds before it creates a cluster without them. That is long enough for a
 /// site that is switched on again, and shorter than the timeouts of tools that wait until the first node is ready.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// With `cluster.automatic`, how long the first seed waits in any case. If it is a member that has lost its volume, the
+/// other members tell it so within this time, also those that are no seeds.
+const FORMER_MEMBERS_WITHIN: Duration = Duration::from_secs(3);
 /// How often a node that has created a cluster looks for seeds that are not members of it.
 const REUNION_INTERVAL: Duration = Duration::from_secs(3);
 /// Time limit for an answer from an address.
@@ -131,7 +138,7 @@ pub async fn find_cluster(
         }
 
         let waited = node.clock.moment().saturating_sub(begun);
-        if founds && round.leads && !round.later && (round.silent.is_empty() || waited >= SILENCE_MAX) {
+        if founds && round.leads && !round.later && may_found(&node, &round, waited) {
             if round.silent.is_empty() {
                 tracing::info!(
                     "this node is the first of its seeds, and no other is a member: it founds the cluster"
@@ -152,6 +159,22 @@ pub async fn find_cluster(
         tokio::time::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
         pause = (pause * 2).min(RETRY_MAX);
     }
+}
+
+/// Whether the first seed, which has found no member, may create the cluster now.
+fn may_found(node: &NodeCore, round: &Round, waited: Duration) -> bool {
+    let Some(automation) = node.automation() else { return round.silent.is_empty() || waited >= SILENCE_MAX };
+    let expected = automation.options.expected_nodes;
+    let count = automation.candidates(node.clock.moment());
+
+    let obstacle = match round.silent.first().filter(|_| !planted(Mutant::FoundDespiteSilence)) {
+        Some(seed) => Some(format!("the seed {seed} does not answer, and may be a member of a cluster")),
+        None => (count < expected)
+            .then(|| format!("{count} of the {expected} nodes of cluster.expected_nodes are there")),
+    };
+    let may_found = obstacle.is_none() && waited >= FORMER_MEMBERS_WITHIN;
+    automation.note_wait(obstacle);
+    may_found
 }
 
 /// What has been logged about seeds that do not accept this node.
@@ -190,7 +213,11 @@ async fn ask_all(
 ) -> Option<Round> {
     let mut round = Round::default();
     let mut waits_for = Vec::new();
-    for (number, seed) in seeds.named.iter().enumerate() {
+    // Members that expect a node at this address are asked, too.
+    let invited = node.automation().map(|_| node.founding.invited()).unwrap_or_default();
+    let invited = invited.iter().filter(|address| !seeds.named.contains(address));
+
+    for (number, seed) in seeds.named.iter().chain(invited).enumerate() {
         // Whether any address has answered, and the reasons from addresses of other nodes.
         let mut heard = false;
         let mut why = None;
@@ -215,7 +242,7 @@ async fn ask_all(
                 continue;
             }
 
-            let Err(NotJoined { why: kind, refusal }) =
+            let Err(NotJoined { why: kind, mut refusal }) =
                 enter(node, ring_manager, &address, JoinData::Nothing).await
             else {
                 round.joined = true;
@@ -223,6 +250,19 @@ async fn ask_all(
             };
 
             match kind {
+                Why::Final if refusal.code == "removed" && node.automation().is_some() => {
+                    node.end(Ending::removed(&format!(
+                        "{seed} says that this node was removed from the cluster"
+                    )));
+                    return None;
+                }
+                Why::Final
+                    if refusal.code == "name-taken"
+                        && let Some(automation) = node.automation() =>
+                {
+                    refusal.detail = ask_for_succession(node, automation, network, &address).await.err()?;
+                    round.later = true;
+                }
                 Why::Final => {
                     // An operator may have joined the node by hand meanwhile.
                     if refusal.code == "already-a-member" && node.ring.load().state().members().count() > 1 {

@@ -372,13 +372,29 @@ pub fn refuse(respond: Responder, code: &str, why: String) {
     let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
+/// Whether the automation would only remove this node again. A member that has yet to leave may come back for that.
+fn is_excluded(node: &NodeCore, joiner: &Joiner) -> bool {
+    node.automation().is_some_and(|automation| automation.is_excluded(&joiner.name))
+        && node.ring.load().state().members().all(|(_, member)| *member.name.value() != joiner.name)
+}
+
 /// Answers a node that asks to join.
 pub async fn serve(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, body: &[u8], respond: Responder) {
     let response: JoinReply = match codec::decode::<Joiner>(body) {
         Err(error) => Err(AdministrationRefusal::new("bad-request", error.to_string())),
-        Ok(_) if node.is_outside() => Err(AdministrationRefusal::new(
-            "seed-unreachable",
-            "the seed waits to be taken into a cluster itself; name a member of one",
+        Ok(joiner) if node.is_outside() => {
+            // A member that comes back must not count towards a new cluster.
+            if let Some(automation) =
+                node.automation().filter(|_| joiner.member_of.is_none() && !joiner.rebuilds)
+            {
+                automation.note_candidate(joiner.node, node.clock.moment());
+            }
+            let detail = "the seed waits to be taken into a cluster itself; name a member of one";
+            Err(AdministrationRefusal::new("seed-unreachable", detail))
+        }
+        Ok(joiner) if is_excluded(&node, &joiner) => Err(AdministrationRefusal::new(
+            "excluded",
+            format!("{} is in cluster.excluded; see '{PROGRAM} cluster keep --help'", joiner.name),
         )),
         Ok(joiner) => {
             let me = node.id;

@@ -167,9 +167,12 @@ impl MetadataManager {
             state.everybody().keys().filter(|node| is_gone(**node)).map(ToString::to_string).collect();
         self.metadata.forget_settings_of(|node| gone.iter().any(|gone| gone == node));
 
-        let has_certificate = self.certificates.as_ref().is_some_and(|own| own.current().is_some());
-        if has_certificate && !gone.is_empty() && self.node.metadata.is_confirmed() {
+        // A removed node that has the cluster's secret could sign a new certificate, so a revocation would gain nothing.
+        let certificates = self.certificates.as_ref().filter(|certificates| !certificates.are_self_issued());
+        let Some(own) = certificates.and_then(|certificates| certificates.current()) else { return };
+        if self.node.metadata.is_confirmed() {
             let at = self.at();
+            revocation::spare_own(&mut self.metadata, &state, self.node.id, &own, at);
             revocation::revoke_removed(&mut self.metadata, &state, at);
         }
     }

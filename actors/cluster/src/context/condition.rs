@@ -7,6 +7,7 @@ use crate::context::node_core::NodeCore;
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::automation::Observation;
 use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::internal::features::CLUSTER_RECORD;
 use ringwork_core::internal::losses::Missing;
@@ -38,6 +39,9 @@ pub(crate) struct Condition {
     pub(crate) obstacles: Vec<String>,
     /// See [`has_caught_up`].
     pub(crate) has_caught_up: bool,
+    /// `None` without `cluster.automatic`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) automation: Option<Observation>,
 }
 
 impl Condition {
@@ -59,6 +63,7 @@ impl Condition {
             missing: missing_here(node).into_iter().collect(),
             obstacles,
             has_caught_up: has_caught_up(node),
+            automation: node.automation().map(|automation| automation.observe(node)),
         }
     }
 }
@@ -90,6 +95,7 @@ pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
     let why = match view.incomplete().len() {
         _ if node.is_stopping() || node.modules.draining.has_begun() => "it is stopping",
         _ if node.is_outside() => "it is in no cluster yet",
+        _ if node.is_forming() => "its cluster waits for cluster.expected_nodes",
         _ if node.has_damage() => "it has damaged data",
         count @ 1.. => return Some(format!("{count} of its partitions may still lack writes")),
         _ if node.refills.are_open(view.state(), node.id) => "its modules in memory are being refilled",

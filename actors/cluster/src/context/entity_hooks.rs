@@ -46,6 +46,11 @@ pub trait Replicas: Send + Sync {
     fn are_placed(&self, state: &ClusterState) -> bool;
     /// What the operator should know before these members are removed by force.
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String>;
+
+    /// The number of groups that this node leads and in which it reaches a majority, and the number of all groups.
+    fn working_groups(&self) -> (usize, usize) {
+        (0, 0)
+    }
 }
 
 /// Connects entities with the timers, messages and effects of other modules.

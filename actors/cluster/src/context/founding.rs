@@ -1,10 +1,11 @@
 //! Progress of a node's search for a cluster. The search itself is in `cluster::founding`.
 
+use crate::context::automation::Automation;
 use arc_swap::ArcSwap;
 use ringwork_platform::locks::locked;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// How many founders of other clusters a node remembers, and the maximum length of their addresses.
 const INVITED_MAX: usize = 32;
@@ -21,6 +22,8 @@ pub struct Founding {
     waits_for: ArcSwap<String>,
     /// It has joined its present cluster and brought its data with it.
     join_data: AtomicBool,
+    /// Set at the start of a node with `cluster.automatic`.
+    pub(super) automation: OnceLock<Arc<Automation>>,
 }
 
 impl Founding {

@@ -146,6 +146,17 @@ pub(crate) fn lost_with(node: &NodeCore, missing: &BTreeMap<Partition, Missing>)
     lost
 }
 
+/// The lowest number of copies that any keys have.
+pub(crate) fn fewest_copies(node: &NodeCore) -> usize {
+    let metadata = node.metadata.current();
+    let finders = locked(&node.record().own_copies);
+    finders
+        .values()
+        .flat_map(|find| find(&metadata))
+        .filter(|copies| *copies > 0)
+        .fold(node.copies(), Ord::min)
+}
+
 /// Returns whether the ranges are in this node's record.
 async fn record(node: &NodeCore, lost: LostRanges) -> bool {
     let recorded = change_here(node, move |metadata, at| {

@@ -99,6 +99,7 @@ impl ClusterAdministration {
             && super::safety::unsettled_by(&self.node).is_none()
             && caught_up
             && !self.node.is_outside()
+            && !self.node.is_forming()
             && super::setting_administration::are_features_known(&self.node)
     }
 

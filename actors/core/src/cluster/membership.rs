@@ -3,8 +3,9 @@
 //!
 //! Reading order: [`register`], [`member`], [`target`] (target and ownership), [`staging`], [`report`], then [`state`]
 //! (the whole state and its merge), [`section`] (how it is sent), [`change`], [`introduction`], [`replacement`] and
-//! [`plan`] (who may change what).
+//! [`plan`] (who may change what), and `automation` (changes without an operator).
 
+pub(crate) mod automation;
 pub mod change;
 pub mod introduction;
 pub mod member;

@@ -34,6 +34,8 @@ pub(crate) struct Summary {
     pub(crate) copies: usize,
     pub(crate) replicas: usize,
     pub(crate) led: usize,
+    /// Those of the led ones in which a majority can be reached.
+    pub(crate) working: usize,
     /// Those of the led ones that another node could lead.
     pub(crate) passable: usize,
     pub(crate) misplaced: usize,

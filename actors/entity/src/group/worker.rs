@@ -517,6 +517,7 @@ impl GroupWorker {
             let lacks_one = replica.config().voters.iter().any(|(id, node)| !reaches(*id, *node));
             summary.without_leader += usize::from(is_leaderless);
             summary.without_majority += usize::from(is_leaderless && spare.is_none());
+            summary.working += usize::from(group.leader.is_some() && spare.is_some());
             summary.at_risk += usize::from(group.leader.is_some() && lacks_one && spare == Some(0));
 
             let is_current = may_vote

@@ -6,7 +6,7 @@ use super::guest::{self, Guest};
 use super::plain::PlainRequest;
 use super::{AppState, Problem};
 use crate::security::permission::Needed;
-use crate::security::{AccessRequest, Decision, Denied, Login, Security};
+use crate::security::{AccessRequest, Decision, Denied, Login, Recognized, Security};
 use crate::visitors::quota::Place;
 use actix_web::http::Method;
 use actix_web::http::header::AUTHORIZATION;
@@ -258,7 +258,8 @@ pub(super) async fn authenticate(
     let has_others = || state.core.is_outside() || state.core.ring.load().state().members().count() > 1;
     // The accounts may still be on their way. A request without a login needs none of them.
     let needs_accounts = access.authorization.is_some() && access.certificate.is_none();
-    if needs_accounts && security.may_lack_accounts() && has_others() {
+    let is_of_secret = || security.recognize(access) == Recognized::User;
+    if needs_accounts && security.may_lack_accounts() && has_others() && !is_of_secret() {
         return Err(Problem::starting());
     }
     let checked = match security.check(access) {

@@ -176,6 +176,8 @@ pub struct Accounts {
     by_name: BTreeMap<String, Account>,
     /// The user of each token hash, and when the token expires.
     by_token: HashMap<String, (String, Option<u64>)>,
+    /// The accounts of the tokens in the node's secret. They are not in the metadata, and cannot be changed.
+    of_secret: BTreeMap<String, Account>,
 }
 
 /// Reads an account, merging its concurrent versions.
@@ -221,6 +223,15 @@ impl Accounts {
             }
         }
         accounts
+    }
+
+    /// Adds accounts that this node has by itself. Their names must be impossible for users.
+    pub(super) fn with_those_of_secret(mut self, accounts: &BTreeMap<String, Account>) -> Self {
+        for (name, account) in accounts {
+            debug_assert!(check_name(name).is_err(), "a user could be named {name}");
+            self.by_token.extend(account.tokens.values().map(|hash| (hash.clone(), (name.clone(), None))));
+        }
+        Self { of_secret: accounts.clone(), ..self }
     }
 
     /// Changes an account, or removes it when `change` returns `None`.
@@ -301,7 +312,7 @@ impl Accounts {
 
     /// Whether a user has the required permission.
     pub fn allow(&self, name: &str, needed: &Needed) -> bool {
-        let Some(account) = self.by_name.get(name) else { return false };
+        let Some(account) = self.by_name.get(name).or_else(|| self.of_secret.get(name)) else { return false };
         let by_role = |role: &String| {
             let is_included = including(&needed.permission);
             let is_enough =

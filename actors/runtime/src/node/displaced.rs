@@ -72,6 +72,9 @@ pub(super) fn hear(node: &NodeCore, file: Option<&Path>, body: &[u8]) {
     let Some(expected) = codec::decode::<Expected>(body).ok().filter(|it| it.means(&state, node.id)) else {
         return;
     };
+    if node.is_outside() && node.automation().is_some() {
+        return node.founding.invite(expected.sender);
+    }
     if node.is_outside() || planted(Mutant::IgnoreOldMembers) {
         return;
     }

@@ -66,10 +66,15 @@ pub(crate) fn count_boot(store: &dyn Store, boot: Boot) -> Result<(Boot, Boot), 
     Ok((boot, kept))
 }
 
-/// Refuses the store of another node, and marks one that has no owner yet.
-pub(crate) fn claim_store(store: &dyn Store, directory: &Path, node: NodeId) -> Result<(), StartError> {
+/// Refuses the store of another node, and marks one that has no owner yet, or whose node `has_new_identity`.
+pub(crate) fn claim_store(
+    store: &dyn Store,
+    directory: &Path,
+    node: NodeId,
+    has_new_identity: bool,
+) -> Result<(), StartError> {
     let own = store.open(&KeyspaceId::Node)?;
-    match own.tree.get(OWNER_KEY)? {
+    match own.tree.get(OWNER_KEY)?.filter(|_| !has_new_identity) {
         Some(owner) if *owner == node.0 => Ok(()),
         Some(_) => Err(StartError::Mismatch(format!(
             "{} belongs to another node than {}. Way out: put this node's own files back; or move the store away, and \

@@ -17,7 +17,7 @@ use ringwork_platform::files::{self, FileError};
 use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -47,7 +47,8 @@ struct ClusterProgress {
 
 /// Exchanges progress with the other members to detect a rollback, or an absence that was too long.
 pub(super) struct OldDataCheck {
-    file: Option<PathBuf>,
+    /// The lock keeps the last write of a run apart from one that is still under way.
+    file: Mutex<Option<PathBuf>>,
     /// The shortest time for which a module remembers deletions.
     keep: Option<Duration>,
     /// Where the last run ended; `None` if it is known already that writes may be missing.
@@ -87,7 +88,13 @@ impl OldDataCheck {
         let uptime = stored.flatten().map(|stored: Uptime| stored.at_start_in(cluster));
         let uptime = uptime.unwrap_or_else(|| Uptime::new(cluster, node.clock.wall_ms()));
         let known = Mutex::new(ClusterProgress { uptime, heard: BTreeMap::new() });
-        Ok(Arc::new(Self { file, keep, last_run, known, is_outdated: AtomicBool::new(false) }))
+        Ok(Arc::new(Self {
+            file: Mutex::new(file),
+            keep,
+            last_run,
+            known,
+            is_outdated: AtomicBool::new(false),
+        }))
     }
 
     fn known(&self) -> MutexGuard<'_, ClusterProgress> {
@@ -134,12 +141,24 @@ impl OldDataCheck {
     }
 
     /// Returns whether the file was written.
-    async fn store(&self, node: &NodeCore) -> bool {
-        let (Some(file), uptime) = (self.file.clone(), self.known().uptime.clone()) else { return true };
-        let written = node
-            .spawner
-            .on_pool_for(move || files::write_whole(&file, Kind::Directory, FILE_VERSION, &uptime));
-        let Ok(written) = written.await else { return false };
+    async fn store(self: &Arc<Self>, node: &NodeCore) -> bool {
+        if locked(&self.file).is_none() {
+            return true;
+        }
+        let this = self.clone();
+        node.spawner.on_pool_for(move || this.write(locked(&this.file).as_deref())).await.unwrap_or(false)
+    }
+
+    /// Records the end of this run. Otherwise the time since the last write would count as an absence, and a shorter
+    /// retention at the next start could make that too long.
+    pub(super) fn store_at_stop(&self) {
+        self.write(locked(&self.file).take().as_deref());
+    }
+
+    fn write(&self, file: Option<&Path>) -> bool {
+        let Some(file) = file else { return true };
+        let uptime = self.known().uptime.clone();
+        let written = files::write_whole(file, Kind::Directory, FILE_VERSION, &uptime);
         written.inspect_err(|error| tracing::warn!(%error, "cannot record that the node runs")).is_ok()
     }
 

@@ -1,6 +1,7 @@
 //! Options of a node, as plain values. This module decides nothing.
 
 use crate::node::NodeBuilder;
+use ringwork_cluster::context::automation::AutomationOptions;
 use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriority};
 use ringwork_cluster::context::node_core::NodeLimits;
 use ringwork_cluster::context::repair_monitor::RepairSettings;
@@ -117,6 +118,14 @@ impl NodeBuilder {
     #[doc(hidden)]
     pub fn take_any_ring_size(mut self) -> Self {
         self.takes_any_ring_size = true;
+        self
+    }
+
+    /// Lets the cluster change its membership without an operator. The node must be stopped when it has departed, and
+    /// then be started again.
+    #[doc(hidden)]
+    pub fn automatic(mut self, options: AutomationOptions) -> Self {
+        self.automation = Some(options);
         self
     }
 

@@ -29,10 +29,16 @@ pub(crate) fn prepare(directory: &Path, asked: bool) -> Result<bool, StartError>
     if has_store(&store) {
         return Err(StartError::StoreInTheWay(store));
     }
-    File::create(&marker).and_then(|file| file.sync_all()).map_err(io_error(&marker))?;
-    sync(directory)?;
+    begin(directory)?;
     forget_commits(directory)?;
     Ok(true)
+}
+
+/// Makes the next start a rebuild.
+pub(super) fn begin(directory: &Path) -> Result<(), StartError> {
+    let marker = directory.join(MARKER);
+    File::create(&marker).and_then(|file| file.sync_all()).map_err(io_error(&marker))?;
+    sync(directory)
 }
 
 /// Removes the files that describe the lost store: how many commits it had, and when it was in use.

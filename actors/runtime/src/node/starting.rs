@@ -16,7 +16,8 @@ use cluster::{
 };
 use directory::{DataDirectory, KeptCluster, NewRun};
 use ringwork_cluster::cluster::metadata_manager::{self};
-use ringwork_cluster::cluster::record_keeping;
+use ringwork_cluster::cluster::{automation, record_keeping};
+use ringwork_cluster::context::automation::Automation;
 use ringwork_cluster::context::entity_hooks::GroupsStart;
 use ringwork_cluster::context::run_time_settings::{self, RunTimeSettings};
 use ringwork_cluster::context::{condition, losses, quarantine};
@@ -88,6 +89,7 @@ impl NodeBuilder {
 
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
+        run_time_settings.extend(self.automation.into_iter().flat_map(|it| Automation::install(&core, it)));
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
 
         let mut start = GroupsStart::new(core.clone(), self.scrub_interval, self.scrub_bytes_per_second);
@@ -119,6 +121,7 @@ impl NodeBuilder {
         watchdog::take_up_last_report(&core, directory.file(watchdog::FILE)).await;
 
         let mut agent = None;
+        let stored_at_stop = network.is_some().then(|| old_data.clone());
         if let Some(network) = network {
             agent = Some(start_gossip(&wiring, network.clone(), &ring_manager, self.checks).await?);
             certificate_care::start(&core, network.clone());
@@ -136,6 +139,10 @@ impl NodeBuilder {
         condition::serve(&core);
         let node = Arc::downgrade(&core);
         spawner.on_control(move || drop(spawn(record_keeping::run(node))));
+        if core.automation().is_some() {
+            let task = (Arc::downgrade(&core), ring_manager.clone());
+            spawner.on_control(move || drop(spawn(automation::run(task.0, task.1))));
+        }
 
         let integrity = core.store.integrity();
         integrity.inspect(|store| store.scrub_every(self.scrub_interval, self.scrub_bytes_per_second));
@@ -148,6 +155,7 @@ impl NodeBuilder {
             hosted: services.hosted,
             ring_manager,
             agent,
+            old_data: stored_at_stop,
             directory: directory.path,
             identity: directory.identity,
             lock: directory.lock,

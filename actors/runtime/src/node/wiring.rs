@@ -6,6 +6,7 @@ use super::displaced;
 use super::old_data::OldDataCheck;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use ringwork_cluster::cluster::automation;
 use ringwork_cluster::cluster::claimant;
 use ringwork_cluster::cluster::compatibility;
 use ringwork_cluster::cluster::founding;
@@ -256,6 +257,9 @@ impl Wiring {
             families::STANDING => founding::serve_standing(&self.node, &body, respond),
             families::RECORD => compatibility::serve_record(&node, respond),
             families::EXPECTED => displaced::hear(&node, self.displaced_file.as_deref(), &body),
+            families::SUCCESSION => {
+                spawn(async move { automation::serve_succession(node, &body, respond).await });
+            }
             families::INTRODUCTION => {
                 let by = from.node;
                 spawn(async move { introduction::serve(node, manager, by, &body, respond).await });

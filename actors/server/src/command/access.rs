@@ -11,6 +11,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::env::var_os;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read};
 use std::net::Ipv6Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,11 +24,40 @@ pub const LOGIN_VARIABLE: &str = "RINGWORK_LOGIN";
 /// certificate.
 pub const CERTIFICATES_VARIABLE: &str = "RINGWORK_CERTIFICATES";
 
+/// The environment variable that names a file with such a login, as orchestrators provide secrets.
+const LOGIN_FILE_VARIABLE: &str = "RINGWORK_LOGIN_FILE";
+const LOGIN_FILE_BYTES_MAX: u64 = 1024;
+
+/// The text of a file with a login.
+pub(crate) fn read_login(file: &Path) -> io::Result<String> {
+    let text = io::read_to_string(File::open(file)?.take(LOGIN_FILE_BYTES_MAX + 1))?;
+    if text.len() as u64 > LOGIN_FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {LOGIN_FILE_BYTES_MAX} bytes")));
+    }
+    Ok(text)
+}
+
+fn login_of_file(file: &Path) -> Result<String, CliError> {
+    let wrong =
+        |why: &dyn Display| CliError::Usage(format!("{LOGIN_FILE_VARIABLE}: {}: {why}", file.display()));
+    let login = read_login(file).map_err(|error| wrong(&error))?;
+    if login.trim().is_empty() { Err(wrong(&"the file is empty")) } else { Ok(login) }
+}
+
 /// The header `Authorization` of requests, if there is a login.
 pub fn authorization() -> Result<Option<String>, CliError> {
     let wrong =
         || CliError::Usage(format!("{LOGIN_VARIABLE} must be one line in UTF-8: a token, or NAME:PASSWORD"));
     let login = var_os(LOGIN_VARIABLE).unwrap_or_default().into_string().map_err(|_| wrong())?;
+    let login = match var_os(LOGIN_FILE_VARIABLE).filter(|file| !file.is_empty()) {
+        None => login,
+        Some(file) if login.is_empty() => login_of_file(Path::new(&file))?,
+        Some(_) => {
+            return Err(CliError::Usage(format!(
+                "set only one of {LOGIN_VARIABLE} and {LOGIN_FILE_VARIABLE}"
+            )));
+        }
+    };
 
     // The value often comes from a file. A password may end with a space.
     match login.trim_start_matches('\u{feff}').trim_start().trim_end_matches(['\r', '\n']) {

@@ -11,6 +11,7 @@ use ringwork_replication::Replication;
 use std::sync::Arc;
 
 pub(super) async fn answer(state: web::Data<AppState>) -> HttpResponse {
+    super::automation::note_scrape(&state);
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(of(&state).text())
 }
 
@@ -19,6 +20,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     let (mut metrics, core) = (Metrics::default(), &state.core);
     state.modules.traffic.add_metrics(&mut metrics);
     add_cluster(state, &mut metrics);
+    super::automation::add_metrics(state, &mut metrics);
     add_resources(state, &mut metrics);
     super::disk::add_metrics(core, &mut metrics);
     core.telemetry.add_metrics(&mut metrics);

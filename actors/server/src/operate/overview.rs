@@ -9,6 +9,7 @@ use crate::settings::shared::SharedValue;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::{OptionFuture, join, join_all};
 use ringwork_cluster::cluster::administration::{ClusterStatus, TransferStatus};
+use ringwork_cluster::context::automation::AutomationStatus;
 use ringwork_cluster::context::backlog::Backlog;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::wire::codec;
@@ -40,7 +41,7 @@ pub struct Overview {
     /// The time at the asked node, in milliseconds since 1970.
     pub now_ms: u64,
     /// Null if none is known.
-    pub(crate) last_backup: Option<LastBackup>,
+    pub last_backup: Option<LastBackup>,
     /// The upper ends of the latency ranges in `modules`.
     pub(crate) latency_bounds_seconds: Vec<f64>,
     /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
@@ -114,6 +115,10 @@ pub struct Report {
     pub transfers_paused: bool,
     /// The settings that all members should have alike.
     pub shared_settings: Vec<SharedValue>,
+    /// Null without `cluster.automatic`.
+    pub automation: Option<AutomationStatus>,
+    /// The time since its metrics were last scraped. Null if they have not been since its start.
+    pub last_scrape_age_ms: Option<u64>,
 }
 
 /// The store of a node, and its disk.
@@ -169,6 +174,8 @@ fn report(state: &AppState) -> Report {
         transfers_waiting: handoff.waiting.len(),
         transfers_paused: handoff.paused,
         shared_settings: state.module::<Vec<SharedValue>>().cloned().unwrap_or_default(),
+        automation: core.automation().map(|automation| automation.status()),
+        last_scrape_age_ms: super::automation::last_scrape_age_ms(state),
     }
 }
 

@@ -7,7 +7,7 @@ const HOST_BYTES_MAX: usize = 253;
 
 /// Whether the text is `host:port`, with an IPv6 address in brackets. Port 0 and unspecified addresses are rejected,
 /// because other nodes cannot connect to them.
-pub(super) fn is_endpoint(text: &str) -> bool {
+pub fn is_endpoint(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     digits && port.parse::<u16>().is_ok_and(|port| port > 0) && is_host(host)

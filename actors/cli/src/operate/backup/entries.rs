@@ -3,6 +3,7 @@
 use super::files::Manifest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ringwork_cluster::context::automation::{AUTOMATIC, EXCLUDED};
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_http::security::SECURITY_REQUIRED;
 use ringwork_http::security::account::Account;
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// certificates.
 pub(super) fn is_portable(entry: &Entry) -> bool {
     match entry.namespace.as_str() {
+        // The names of excluded nodes, or a pause, would change the membership of another cluster.
+        "settings" if [AUTOMATIC, EXCLUDED].contains(&entry.key.as_str()) => false,
         "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
         REVOCATIONS => !entry.key.starts_with("node "),
         // A backup has them only to show which recoveries it follows.

@@ -98,7 +98,7 @@ impl Consensus {
 
     pub(super) fn want_creation(&self) -> Fault {
         let node = &self.local.node;
-        if node.is_outside() {
+        if node.is_outside() || node.is_forming() {
             return EntityError::Refused(format!("node {} is in no cluster yet", node.name)).into();
         }
         if !std::mem::replace(&mut locked(&self.creating).is_wanted, true) {

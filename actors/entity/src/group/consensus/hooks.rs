@@ -148,6 +148,11 @@ impl Replicas for Consensus {
         locked(&self.local.summaries).iter().all(is_placed)
     }
 
+    fn working_groups(&self) -> (usize, usize) {
+        let groups = if self.exist() { self.local.caller.likely_layout().count } else { 0 };
+        (self.local.total(|it| it.working), groups)
+    }
+
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
         let copies = self.exist().then(|| self.local.copies())?;
         let (layout, locations) =
@@ -560,7 +565,11 @@ impl Consensus {
     /// Whether this is a single node without groups. An operator's question should not create them.
     pub(crate) fn is_unused(&self) -> bool {
         // A node that waits for its seeds knows no other member either, but its cluster may have keys.
-        let is_alone = || self.local.caller.members().len() == 1 && !self.local.node.is_outside();
+        let is_alone = || {
+            self.local.caller.members().len() == 1
+                && !self.local.node.is_outside()
+                && !self.local.node.is_forming()
+        };
         !self.exist() && is_alone() && !self.local.may_have_forgotten()
     }
 }

@@ -7,7 +7,7 @@ use crate::node::identity::{
 };
 use crate::node::old_data::Position;
 use crate::node::salvage::Salvage;
-use crate::node::{DataLocation, NodeOptions, directory, displaced, rebuild};
+use crate::node::{DataLocation, NodeOptions, directory, displaced, next_identity, rebuild};
 use ringwork_cluster::cluster::metadata_manager;
 use ringwork_cluster::cluster::ring_manager::file::{RingFile, load_or_create};
 use ringwork_cluster::context::cluster_record::{Record, has_other_copies};
@@ -46,6 +46,7 @@ pub(super) struct DataDirectory {
     pub(super) lock: Option<DirectoryLock>,
     place: Option<DirectoryIdentity>,
     rebuild: bool,
+    has_new_identity: bool,
     pub(super) identity: Identity,
     before: Option<Identity>,
     /// It was started before, so all files that a node keeps must exist.
@@ -63,6 +64,7 @@ impl DataDirectory {
         let lock = path.as_deref().map(lock).transpose()?;
         path.as_deref().map(damage::replace_dispensable_files).transpose()?;
         path.as_deref().map(directory::check).transpose()?;
+        let has_new_identity = path.as_deref().map(next_identity::prepare).transpose()?.unwrap_or(false);
         path.as_deref().map(|path| displaced::check(path, &options.name)).transpose()?;
         let place = path.as_deref().map(DirectoryIdentity::of).transpose()?;
         let rebuild = match &path {
@@ -81,7 +83,7 @@ impl DataDirectory {
         let machine_went_on = before
             .as_ref()
             .is_some_and(|before| machine_went_on(&before.machine_boot, &identity.machine_boot));
-        Ok(Self { path, lock, place, rebuild, identity, before, born, machine_went_on })
+        Ok(Self { path, lock, place, rebuild, has_new_identity, identity, before, born, machine_went_on })
     }
 
     pub(super) fn file(&self, name: &str) -> Option<PathBuf> {
@@ -268,7 +270,10 @@ impl DataDirectory {
         let with_lost_records = integrity.filter(|store| store.damaged().contains_key(&KeyspaceId::Node));
         with_lost_records.map(|store| store.salvage(&KeyspaceId::Node)).transpose()?;
         let has_lost_records = with_lost_records.is_some();
-        self.path.as_deref().map(|path| claim_store(&*store, path, self.identity.node)).transpose()?;
+        self.path
+            .as_deref()
+            .map(|path| claim_store(&*store, path, self.identity.node, self.has_new_identity))
+            .transpose()?;
 
         // The end of a journal that was not synced yet is only missed by this file.
         let commit_file = self.file("commit-mark").map(|path| NumberFile::open(&path)).transpose()?;
@@ -446,6 +451,7 @@ impl DataDirectory {
         let generations = Generations::load(store.clone(), storage.clone(), random, state, node, loss)?;
         if let Some(path) = self.path.as_deref().filter(|_| self.rebuild) {
             store.sync()?;
+            next_identity::prepared(path)?;
             rebuild::prepared(path)?;
             tracing::info!("the store is new: the data of this node is fetched from the other replicas");
         }

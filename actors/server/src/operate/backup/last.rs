@@ -15,9 +15,10 @@ pub(super) const NAMESPACE: &str = "last-backup";
 
 /// The last backup that was finished.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct LastBackup {
+#[non_exhaustive]
+pub struct LastBackup {
     /// In milliseconds since 1970.
-    finished_ms: u64,
+    pub finished_ms: u64,
 }
 
 impl LastBackup {

@@ -8,11 +8,12 @@
  * @typedef {{kind: string, partition: number, peer: string, share: number, items_done: number,
  *   bytes_per_second: number, eta_s: number | null}} Transfer
  * @typedef {{module: string, key: string, jobs: number, oldest_age_ms: number}} Backlog
+ * @typedef {{is_paused: boolean, waits_because: string | null, actions: [number, string][]}} Automation
  * @typedef {{version: string, http_address: string, open_files: number | null, open_files_max: number,
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   disk_state: {state: string, kept_for_inspection: number, kept_bytes: number}, entities: [boolean, string][] | null,
- *   visitors?: [boolean, string][] | null, program?: {name: string, version: string | null} | null,
+ *   visitors?: [boolean, string][] | null, program?: {name: string, version: string | null} | null, automation?: Automation | null,
  *   backlogs: Backlog[], transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
  *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
@@ -26,6 +27,7 @@
 const OVERVIEWS_KEPT = 61;
 const RATE_OVER = 10;
 const BACKLOG_AGE_MS_MIN = 3000;
+const ACTIONS_SHOWN = 8;
 /** The worst comes first. */
 const BAD_DISK_STATES = ["hung", "damaged", "full"];
 
@@ -200,6 +202,20 @@ function backlogsOf({ reports }) {
   return Object.entries(reports).flatMap(([name, report]) =>
     report.backlogs.filter((backlog) => backlog.oldest_age_ms >= BACKLOG_AGE_MS_MIN).map(({ module, key, jobs, oldest_age_ms: age }) =>
       `Waiting at ${name}: ${counted(jobs, "job")}. The oldest is of ${module} ${JSON.stringify(key)}, and has been due for ${duration(age)}.`));
+}
+
+/** @param {Overview} overview */
+function showAutomation({ reports, now_ms: now }) {
+  const statuses = Object.values(reports).flatMap(({ automation }) => (automation ? [automation] : []));
+  const reasons = new Set(statuses.flatMap((status) => status.waits_because ?? (status.is_paused ? "it is paused" : [])));
+  const actions = statuses.flatMap((status) => status.actions).sort(([one], [other]) => other - one);
+
+  find("#automation-card").hidden = !statuses.length;
+  show(
+    "#automation",
+    ...(reasons.size ? [...reasons].map((reason) => make("p", "warn", `It waits: ${reason}.`)) : [make("p", "faint", "There is nothing to do.")]),
+    ...actions.slice(0, ACTIONS_SHOWN).map(([at, action]) => make("p", "", `${duration(Math.max(now - at, 0))} ago it ${action}.`)),
+  );
 }
 
 /** @param {Overview} overview */

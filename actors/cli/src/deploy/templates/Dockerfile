@@ -1,0 +1,26 @@
+# In the project's root: docker build -f @OUT@/Dockerfile -t @NAME@ .
+FROM rust:@RUST@-bookworm AS build
+WORKDIR /source
+COPY . .
+# The caches keep the compiled dependencies between two builds.
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,id=@NAME@-target,target=/source/target \
+    cargo build --profile @PROFILE@ @CARGO_FLAGS@--bin @PROGRAM@ && cp target/@PROFILE@/@PROGRAM@ /@PROGRAM@
+
+FROM debian:bookworm-slim
+RUN useradd --system --uid 10001 --home-dir /var/lib/@NAME@ @NAME@ \
+    && install --directory --owner @NAME@ --mode 0700 /var/lib/@NAME@
+# The root certificates, for HTTPS to S3, to identity providers, and in effects.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /@PROGRAM@ /usr/local/bin/@PROGRAM@
+
+# The files for Compose and Kubernetes add the settings that secure the node and connect it to the others.
+ENV RINGWORK__NODE__DATA_DIR=/var/lib/@NAME@/data \
+    RINGWORK__KV__PB_ADDRESS=0.0.0.0:8087 \ #?kv
+    RINGWORK__HTTP__ADDRESS=0.0.0.0:8098
+USER 10001
+VOLUME /var/lib/@NAME@
+EXPOSE 8098 8099
+EXPOSE 8087 #?kv
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["@PROGRAM@", "wait", "ready", "--timeout", "3s"]
+ENTRYPOINT ["@PROGRAM@"]
+CMD ["start"]

@@ -1,0 +1,48 @@
+{{- define "secret" }}{{ .Values.secret | default .Release.Name }}{{ end }}
+
+{{/* The addresses of the first pods: (list ROOT COUNT PREFIX PORT). */}}
+{{- define "addresses" }}
+{{- $name := (index . 0).Release.Name }}
+{{- $all := list }}
+{{- range $number := until (int (index . 1)) }}
+{{- $all = append $all (printf "%s%s-%d.%s-nodes:%d" (index $ 2) $name $number $name (index $ 3)) }}
+{{- end }}
+{{- join "," $all }}
+{{- end }}
+
+{{/* What all pods have in common. It satisfies the restricted level of the Pod Security Standards. */}}
+{{- define "pod" -}}
+automountServiceAccountToken: false
+# Kubernetes would set variables such as RINGWORK_PORT for the services.
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "container" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The volume with some files of the secret: (list ROOT FILE...). */}}
+{{- define "secretVolume" -}}
+- name: secret
+  secret:
+    secretName: {{ include "secret" (first .) }}
+    defaultMode: 0440
+    {{- with rest . }}
+    items:
+      {{- range . }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,119 @@
+{{- $name := .Release.Name }}
+{{- if lt (int .Values.replicas) (int .Values.expectedNodes) }}
+{{- fail "replicas must not be below expectedNodes" }}
+{{- end }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $hostNames := concat (list $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service)) .Values.hostNames }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ .Values.replicas }}
+  podManagementPolicy: Parallel
+  minReadySeconds: 30
+  selector:
+    matchLabels: {app: {{ $name }}}
+  template:
+    metadata:
+      labels: {app: {{ $name }}}
+    spec:
+      {{- include "pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add 110 .Values.stopDelaySeconds }}
+      topologySpreadConstraints:
+        {{- range list .Values.zoneLabel "kubernetes.io/hostname" }}
+        - maxSkew: 1
+          topologyKey: {{ . }}
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: {{ $name }}}
+        {{- end }}
+      containers:
+        - name: @NAME@
+          image: {{ quote .Values.image }}
+          command: [@PROGRAM@, start]
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: RINGWORK__NODE__LOCATION
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['{{ .Values.zoneLabel }}']"}
+            - {name: RINGWORK__NODE__NAME, value: "$(POD)"}
+            - {name: RINGWORK__NODE__DATA_DIR, value: /var/lib/@NAME@/data}
+            - {name: RINGWORK__HTTP__ADDRESS, value: "0.0.0.0:8098"}
+            - {name: RINGWORK__KV__PB_ADDRESS, value: "0.0.0.0:8087"} #?kv
+            - {name: RINGWORK__CLUSTER__ADDRESS, value: "0.0.0.0:8099"}
+            - {name: RINGWORK__CLUSTER__ADVERTISE, value: "$(POD).{{ $name }}-nodes:8099"}
+            - {name: RINGWORK__CLUSTER__SEEDS, value: {{ include "addresses" (list . .Values.expectedNodes "" 8099) | quote }}}
+            - {name: RINGWORK__CLUSTER__AUTOMATIC, value: "true"}
+            - {name: RINGWORK__CLUSTER__EXPECTED_NODES, value: {{ quote .Values.expectedNodes }}}
+            - {name: RINGWORK__CLUSTER__REMOVE_AFTER, value: {{ quote .Values.removeAfter }}}
+            - {name: RINGWORK__SECURITY__REQUIRED, value: "true"}
+            - {name: RINGWORK__SECURITY__SECRET, value: /etc/@NAME@/secret}
+            - {name: RINGWORK__SECURITY__HOST_NAMES, value: {{ join "," $hostNames | quote }}}
+            {{- range $key, $value := .Values.settings }}
+            {{- if kindIs "map" $value }}
+            {{- fail (printf "write settings.%s as whole names with dots; with --set, escape the dots" $key) }}
+            {{- end }}
+            - name: RINGWORK__{{ $key | replace "." "__" | upper }}
+              {{- if kindIs "slice" $value }}
+              value: {{ join "," $value | quote }}
+              {{- else }}
+              value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+              {{- end }}
+            {{- end }}
+            # For commands in the pod.
+            - {name: RINGWORK_NODE, value: "https://localhost:8098"}
+            - {name: RINGWORK_CERTIFICATES, value: /etc/@NAME@/secret}
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - {name: http, containerPort: 8098}
+            - {name: protobuf, containerPort: 8087} #?kv
+            - {name: cluster, containerPort: 8099}
+          startupProbe:
+            httpGet: {path: /health/live, port: http, scheme: HTTPS}
+            periodSeconds: 5
+            failureThreshold: 120
+          livenessProbe:
+            httpGet: {path: /health/live, port: http, scheme: HTTPS}
+            timeoutSeconds: 5
+          # A restarted pod is ready when the next one may stop, so a rolling update waits for that.
+          readinessProbe:
+            httpGet: {path: /health/safe, port: http, scheme: HTTPS}
+            timeoutSeconds: 5
+            periodSeconds: 5
+          lifecycle:
+            preStop:
+              sleep: {seconds: {{ .Values.stopDelaySeconds }}}
+          resources: {{ toJson .Values.resources }}
+          {{- include "container" . | nindent 10 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/@NAME@}
+            - {name: secret, mountPath: /etc/@NAME@/secret, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        {{- include "secretVolume" (list .) | nindent 8 }}
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.class }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: {{ $name }}}

@@ -1,0 +1,40 @@
+{{- $name := .Release.Name }}
+{{- /* Without access to the cluster, as in `helm template`, the hook is always there. It then may have nothing to do. */}}
+{{- $present := dig "spec" "replicas" -1 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict) }}
+{{- if ne (int $present) (int .Values.replicas) }}
+# Lets the nodes of the pods that are about to be removed hand over their data.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-resize
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {app: {{ $name }}-resize}
+    spec:
+      {{- include "pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: resize
+          image: {{ quote .Values.image }}
+          command:
+            - @PROGRAM@
+            - cluster
+            - keep
+            - --timeout={{ .Values.leaveTimeout }}
+            {{- range until (int .Values.replicas) }}
+            - {{ $name }}-{{ . }}
+            {{- end }}
+          env:
+            - {name: RINGWORK_NODE, value: "https://{{ $name }}:8098"}
+            - {name: RINGWORK_CERTIFICATES, value: /etc/@NAME@/secret}
+          {{- include "container" . | nindent 10 }}
+          volumeMounts:
+            - {name: secret, mountPath: /etc/@NAME@/secret, readOnly: true}
+      volumes:
+        {{- include "secretVolume" (list . "authority.pem" "authority-key.pem") | nindent 8 }}
+{{- end }}

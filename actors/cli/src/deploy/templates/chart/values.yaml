@@ -1,0 +1,61 @@
+# The image, as the Dockerfile builds it. A new tag starts a rolling update.
+image: "@IMAGE@"
+imagePullSecrets: []
+
+# The Secret with the files of the directory `secret`. Empty for the name of the release.
+secret: ""
+
+# Change this with `helm upgrade`. Then nodes hand over their data before their pods are removed.
+replicas: 3
+# A new cluster forms when so many nodes are there. These first pods are the seeds of all others.
+expectedNodes: 3
+# After this time, such as 1h, a member that stays down is removed, and its copies are made again. It must be well
+# above the time in which Kubernetes moves a pod and its volume to another machine.
+removeAfter: forever
+# How long `helm upgrade` waits for nodes to leave. Give helm a --timeout above it.
+leaveTimeout: 1h
+
+# Any other settings of the nodes, such as `log.format: json`.
+settings: {}
+# Further variables of the nodes, in the form of Kubernetes.
+env: []
+# Further names for the nodes' certificates, such as that of a load balancer.
+hostNames: []
+
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  # The node sizes its caches by this limit.
+  limits: {memory: 1Gi}
+storage:
+  size: 10Gi
+  # Choose a class with encrypted volumes. Empty for the default class.
+  class: ""
+
+# Pods are spread over the values of this label, and the copies of each key over the same zones. Kubernetes copies
+# the label from the machine to the pod since 1.35; before that, the nodes have no location.
+zoneLabel: topology.kubernetes.io/zone
+nodeSelector: {}
+tolerations: []
+
+# A stopping pod serves for so long, until all proxies have removed it.
+stopDelaySeconds: 10
+
+backup:
+  enabled: true
+  # Empty for a volume. s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env`.
+  target: ""
+  env: []
+  size: 50Gi
+  # For a point-in-time restore. #?entities
+  keep: 7d #?entities
+  schedule: "17 3 * * *" #?!entities
+
+monitoring:
+  # `operator` creates a PodMonitor and a PrometheusRule, and `own` runs a Prometheus. `auto` takes the first if the
+  # Prometheus Operator is installed. `none` does neither.
+  mode: auto
+  # The labels by which your operator's Prometheus selects these objects.
+  labels: {}
+  # For `own`: the image, and the HOST:PORT of each Alertmanager.
+  image: prom/prometheus:v3.5.0
+  alertmanagers: []

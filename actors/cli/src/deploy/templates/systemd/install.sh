@@ -1,0 +1,55 @@
+#!/bin/sh
+# Installs the program on all machines, or replaces it on one after the other. It needs ssh, and sudo without a password.
+#
+#   @OUT@/systemd/install.sh target/@PROFILE@/@PROGRAM@
+set -eu
+program="$(realpath "${1:?name the program to install}")"
+cd "$(dirname "$0")"
+
+hosts="@SSH_HOSTS@"
+# It keeps the backups and runs Prometheus. It needs Debian's package prometheus, or a /usr/bin/prometheus.
+operations="@OPERATIONS@"
+
+export RINGWORK_NODE="@FIRST_URL@" RINGWORK_CERTIFICATES=../secret
+unset RINGWORK_LOGIN RINGWORK_LOGIN_FILE
+
+# put HOST FILE PATH MODE [GROUP]
+put() {
+  ssh "$1" "sudo install -D -m $4 -g ${5:-root} /dev/stdin $3.next && sudo mv $3.next $3" <"$2"
+}
+
+# start HOST SERVICE
+start() {
+  put "$1" "$2.service" "/etc/systemd/system/$2.service" 644
+  ssh -n "$1" "sudo systemctl daemon-reload && sudo systemctl enable $2 && sudo systemctl restart $2"
+}
+
+for host in $hosts; do
+  ssh -n "$host" "id @NAME@ >/dev/null 2>&1 || sudo useradd --system --user-group --home-dir /var/lib/@NAME@ @NAME@"
+  put "$host" "$program" /usr/bin/@PROGRAM@ 755
+  put "$host" "$host.toml" /etc/@NAME@/@NAME@.toml 644
+  for file in authority.pem authority-key.pem monitor-token backup-token; do
+    put "$host" "../secret/$file" "/etc/@NAME@/secret/$file" 640 @NAME@
+  done
+
+  # A node that runs is restarted only while the others can spare it.
+  if ssh -n "$host" "systemctl is-active --quiet @NAME@" && [ -z "${WITHOUT_WAITING:-}" ]; then
+    "$program" wait safe --timeout 1h
+  fi
+  start "$host" @NAME@
+done
+"$program" wait safe --timeout 1h
+
+put "$operations" "$program" /usr/bin/@PROGRAM@ 755
+for file in authority.pem monitor-token backup-token; do
+  case " $hosts " in
+    *" $operations "*) ;;
+    *) put "$operations" "../secret/$file" "/etc/@NAME@/secret/$file" 600 ;;
+  esac
+done
+start "$operations" @NAME@-backup
+
+put "$operations" prometheus.yml /etc/@NAME@/prometheus.yml 644
+put "$operations" alerts.yml /etc/@NAME@/alerts.yml 644
+ssh -n "$operations" "[ -x /usr/bin/prometheus ] || sudo apt-get install --yes --no-install-recommends prometheus"
+start "$operations" @NAME@-prometheus

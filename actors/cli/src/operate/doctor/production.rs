@@ -1,0 +1,89 @@
+//! The checks of the automation, and the checklist of docs/production.md.
+
+use super::Findings;
+use ringwork_server::operate::overview::{Overview, Report};
+use std::collections::BTreeSet;
+
+const COPIES_MIN: usize = 3;
+/// A daily backup may take some hours.
+const BACKUP_AGE_MS_MAX: u64 = 36 * 3_600_000;
+const SCRAPE_AGE_MS_MAX: u64 = 5 * 60_000;
+
+impl Findings {
+    pub(super) fn check_automation(&mut self, overview: &Overview) {
+        let statuses =
+            Vec::from_iter(overview.reports.values().filter_map(|report| report.automation.as_ref()));
+        if statuses.iter().any(|status| status.is_paused) {
+            let advice = "resume it with 'ringwork unset cluster.automatic'";
+            return self.add("automation", false, "it is paused".to_owned(), advice);
+        }
+
+        for reason in BTreeSet::from_iter(statuses.iter().filter_map(|status| status.waits_because.as_ref()))
+        {
+            self.add("automation", false, format!("it waits: {reason}"), "see docs/automation.md");
+        }
+        if let Some(names) =
+            lacking(overview, |report| report.automation.is_some()).filter(|_| !statuses.is_empty())
+        {
+            self.add(
+                "automation",
+                false,
+                format!("it is off at {names}"),
+                "set cluster.automatic on all nodes",
+            );
+        }
+    }
+
+    /// `lacks_archive` is true for a program with entities that keeps none.
+    pub(super) fn check_production(&mut self, overview: &Overview, lacks_archive: bool) {
+        let mut add = |is_problem, found: Option<String>, advice| {
+            if let Some(found) = found {
+                self.add("production", is_problem, found, advice);
+            }
+        };
+        let holders = Vec::from_iter(overview.cluster.members.iter().filter(|member| member.partitions > 0));
+
+        let open = lacking(overview, |report| report.secured);
+        add(true, open.map(|names| format!("no login is needed at {names}")), "see docs/security.md");
+
+        let copies = holders.len().min(overview.replicas);
+        let found = (copies < COPIES_MIN).then(|| format!("each key is on {copies} of the nodes"));
+        add(true, found, "run at least three nodes, with quorum.n_val = 3 or more");
+
+        let age_ms =
+            overview.last_backup.as_ref().map(|last| overview.now_ms.saturating_sub(last.finished_ms));
+        let is_old = age_ms.is_none_or(|age_ms| age_ms > BACKUP_AGE_MS_MAX);
+        let found = is_old.then(|| "no backup has finished in the last 36 hours".to_owned());
+        add(true, found, "check the backup service; see docs/backup.md");
+
+        let found = lacks_archive.then(|| "the entities have no archive".to_owned());
+        add(true, found, "check the backup service; see docs/archive.md");
+
+        let unwatched =
+            lacking(overview, |report| report.last_scrape_age_ms.is_some_and(|it| it < SCRAPE_AGE_MS_MAX));
+        let found = unwatched
+            .map(|names| format!("nothing has scraped the metrics of {names} in the last 5 minutes"));
+        add(true, found, "check Prometheus; see docs/monitoring.md");
+
+        let locations =
+            BTreeSet::from_iter(holders.iter().filter_map(|member| member.location.as_ref())).len();
+        let found = (locations < COPIES_MIN).then(|| format!("the nodes name {locations} of 3 locations"));
+        add(false, found, "run them in three zones, and tell them with 'ringwork cluster location'");
+
+        let removes =
+            |report: &Report| report.automation.as_ref().is_some_and(|status| status.removes_members);
+        let found =
+            lacking(overview, removes).map(|_| "a member that stays down needs an operator".to_owned());
+        add(false, found, "set cluster.automatic, and choose cluster.remove_after; see docs/automation.md");
+
+        let unlimited = lacking(overview, |report| report.memory_bytes_max.is_some());
+        let found = unlimited.map(|names| format!("there is no memory limit at {names}"));
+        add(false, found, "set node.memory_bytes_max, or limit the container");
+    }
+}
+
+/// The names of the members that lack something, if there are any.
+fn lacking(overview: &Overview, has_it: impl Fn(&Report) -> bool) -> Option<String> {
+    let names = overview.reports.iter().filter(|(_, report)| !has_it(report)).map(|(name, _)| name.clone());
+    names.reduce(|all, next| format!("{all}, {next}"))
+}

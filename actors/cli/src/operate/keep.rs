@@ -1,0 +1,125 @@
+//! `ringwork cluster keep`: tells the automation which members are to stay, and waits until the others have left.
+
+use super::cluster::understood;
+use awc::http::Method;
+use ringwork_cluster::cluster::administration::ClusterSetting;
+use ringwork_cluster::context::automation::{EXCLUDED, NOBODY, parse_names};
+use ringwork_platform::time::Clock;
+use ringwork_server::command::client::{
+    CliError, NodeArguments, NodeClient, json_line, printable, write_line,
+};
+use ringwork_server::operate::overview::Overview;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+const HELP: &str = "\
+Needs cluster.automatic. All other members hand over their data and leave, and are not admitted
+again until a later 'keep' names them. The command returns when they have left; then you can stop
+their machines. If it times out, they go on leaving. It changes the setting cluster.excluded.
+
+Example:
+  ringwork cluster keep n1 n2 n3";
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long no node may answer. A load balancer may still send requests to a node that has just left.
+const UNANSWERED_MAX: Duration = Duration::from_secs(60);
+
+/// Arguments of `ringwork cluster keep`.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct KeepArguments {
+    /// The names of the nodes that stay. They need not be members yet.
+    #[arg(value_name = "NODE", required = true)]
+    names: Vec<String>,
+    /// How long to wait.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Runs `ringwork cluster keep`.
+pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let KeepArguments { names, timeout, node } = arguments;
+    let kept = parse_names(&names.join(",")).map_err(CliError::Usage)?;
+    let excluded = exclude_others(&node.client()?, &kept).await?;
+
+    let clock = Clock::system();
+    let begun = clock.moment();
+    let mut answered_at = begun;
+    loop {
+        // Each attempt has a new connection, which may reach another node.
+        let obstacle = match overview(&node.client()?).await {
+            Ok(overview) => {
+                answered_at = clock.moment();
+                let Some(obstacle) = obstacle(&overview, &excluded) else { break };
+                obstacle
+            }
+            Err(error) if clock.moment() > answered_at + UNANSWERED_MAX => return Err(error),
+            Err(error) => error.to_string(),
+        };
+
+        if clock.moment() - begun >= timeout {
+            let timeout = humantime::format_duration(timeout);
+            return Err(CliError::Failed(format!("after {timeout}, {}", printable(&obstacle))));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    match node.json {
+        true => write_line(output, &json_line(&json!({ "excluded": excluded }))),
+        false => write_line(
+            output,
+            &format!("there are no members other than {}", Vec::from_iter(kept).join(", ")),
+        ),
+    }
+}
+
+async fn overview(client: &NodeClient) -> Result<Overview, CliError> {
+    understood(&client.get("/admin/overview").await?, client.url())
+}
+
+/// Changes the setting, and returns its new value.
+async fn exclude_others(client: &NodeClient, kept: &BTreeSet<String>) -> Result<BTreeSet<String>, CliError> {
+    let overview = overview(client).await?;
+    if overview.reports.get(&overview.cluster.node).is_none_or(|report| report.automation.is_none()) {
+        return Err(CliError::Failed(
+            "the node lacks cluster.automatic; see 'cluster leave' instead".to_owned(),
+        ));
+    }
+
+    let members = BTreeSet::from_iter(overview.cluster.members.into_iter().map(|member| member.name));
+    if members.is_disjoint(kept) {
+        let members = printable(&Vec::from_iter(members).join(", ")).into_owned();
+        return Err(CliError::Usage(format!("none of these nodes is a member; the members are {members}")));
+    }
+
+    let path = format!("/admin/settings/{EXCLUDED}");
+    let before: ClusterSetting = understood(&client.get(&path).await?, client.url())?;
+    let before = parse_names(&before.value).map_err(CliError::Failed)?;
+
+    let excluded = &(&before | &members) - kept;
+    if excluded != before {
+        let value = Vec::from_iter(excluded.iter().map(String::as_str)).join(",");
+        let body = json!({ "value": if value.is_empty() { NOBODY } else { &value } });
+        client.ask(Method::PUT, &path, &[], Some(&body)).await?;
+    }
+    Ok(excluded)
+}
+
+/// Why the machines of the excluded nodes must not stop yet.
+fn obstacle(overview: &Overview, excluded: &BTreeSet<String>) -> Option<String> {
+    let cluster = &overview.cluster;
+    // A node that has left may start again, and is then the only member of its own state.
+    if overview.reports.get(&cluster.node).is_none_or(|report| !report.ready) {
+        return Some(format!("{} does not serve", cluster.node));
+    }
+
+    let member = cluster.members.iter().find(|member| excluded.contains(&member.name))?;
+    let reason =
+        overview.reports.values().find_map(|report| report.automation.as_ref()?.waits_because.as_ref());
+    let reason = reason.map(|reason| format!("; the automation waits: {reason}")).unwrap_or_default();
+    Some(format!("{} is still a member, and is {}{reason}", member.name, member.status))
+}

@@ -1,0 +1,177 @@
+//! The task that changes the membership without an operator, and the question of a node with an empty volume whether
+//! it may take its former place. Core has the [rules](ringwork_core::internal::automation).
+
+use crate::cluster::claimant::change;
+use crate::cluster::compatibility;
+use crate::cluster::ring_manager::RingManager;
+use crate::context::automation::{Automation, Predecessor};
+use crate::context::condition;
+use crate::context::node_core::{Ending, NodeCore};
+use bytes::Bytes;
+use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState, Status};
+use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::automation::{Observation, Situation, Step, Wait};
+use ringwork_core::internal::copies;
+use ringwork_core::wire::codec;
+use ringwork_net::{Network, Responder, families};
+use ringwork_platform::post::Postbox;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The member that is asked about a succession asks all others first.
+const SUCCESSION_WITHIN: Duration = Duration::from_secs(5);
+
+/// Runs until the node stops.
+pub async fn run(node: Weak<NodeCore>, ring_manager: Postbox<RingManager>) {
+    while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
+        let Some(automation) = node.automation() else { return };
+        if !node.is_outside() {
+            automation.note_wait(act(&node, automation, &ring_manager).await.err());
+        }
+
+        let pause = node.ticker.until_next(INTERVAL);
+        drop(node);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Remembers that this node leaves by plan, which its final state no longer shows.
+pub(crate) fn note_status(node: &NodeCore, status: Option<Status>) {
+    if let Some(automation) = node.automation()
+        && matches!(status, Some(Status::Leaving | Status::Exiting))
+    {
+        automation.has_begun_to_leave.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The observations of this node and of the members that answer and have the automation.
+async fn survey(node: &NodeCore, automation: &Automation) -> BTreeMap<NodeId, Observation> {
+    let conditions = condition::survey(node).await.into_iter();
+    let of_others = conditions.filter_map(|(member, condition)| Some((member, condition.automation?)));
+
+    let mut observations = BTreeMap::from_iter(of_others);
+    observations.insert(node.id, automation.observe(node));
+    observations
+}
+
+/// Takes the next step, if there is one and this node acts for the cluster.
+async fn act(
+    node: &Arc<NodeCore>,
+    automation: &Automation,
+    ring_manager: &Postbox<RingManager>,
+) -> Result<(), Wait> {
+    let me = node.id;
+    let state = node.ring.load().state().clone();
+    let policy = automation.policy(node);
+
+    let own = [(me, automation.observe(node))].into();
+    if !(Situation { me, state: &state, policy: &policy, observations: &own }).is_due() {
+        return Ok(());
+    }
+
+    let observations = survey(node, automation).await;
+    let situation = Situation { me, state: &state, policy: &policy, observations: &observations };
+    let Some(step) = situation.decide()? else { return Ok(()) };
+
+    let staged = state.with_step_staged(&step, me).map_err(|refusal| refusal.detail)?;
+    let next = match step {
+        Step::Forget(_) => staged,
+        _ => plan_and_commit(node, staged).await?,
+    };
+
+    // A plan for a large ring takes seconds, in which a member may have returned.
+    let observations = survey(node, automation).await;
+    let situation = Situation { me, state: &state, policy: &policy, observations: &observations };
+    let outdated = "the cluster has changed while a step was planned";
+    if situation.decide()?.as_ref() != Some(&step) {
+        return Err(outdated.to_owned());
+    }
+
+    let stamp = state.stamp();
+    let apply = move |current: &mut ClusterState| {
+        let refusal = |detail: String| ChangeRefusal { code: "plan-changed".to_owned(), detail };
+        if current.stamp() != stamp {
+            return Err(refusal(outdated.to_owned()));
+        }
+        // Unlike an assignment, a merge keeps the reports that have arrived meanwhile.
+        current.merge(&next).map(drop).map_err(|error| refusal(error.to_string()))
+    };
+    change(ring_manager, apply).await.map_err(|refusal| refusal.detail)?;
+
+    automation.note_action(node.clock.wall_ms(), step.describe(&state));
+    Ok(())
+}
+
+/// The state after the commit of what is staged, if an operator's commit would be accepted, too.
+async fn plan_and_commit(node: &Arc<NodeCore>, staged: ClusterState) -> Result<ClusterState, Wait> {
+    if node.record().copies().step != copies::Step::Done {
+        return Err("the number of copies is being raised".to_owned());
+    }
+
+    let copies = node.quorum.n_val;
+    let planner = staged.clone();
+    let plan = node.spawner.on_pool_for(move || planner.plan_for(copies)).await;
+    let plan = plan.map_err(|_| "the worker pool is full".to_owned())?.map_err(|refusal| refusal.detail)?;
+
+    if let Some(objection) = compatibility::objections(node, &staged, &plan).await.into_iter().next() {
+        return Err(objection);
+    }
+    staged.committed_with(&plan, node.id).map_err(|refusal| refusal.detail)
+}
+
+/// Answers a node with an empty volume, whose name belongs to a member.
+pub async fn serve_succession(node: Arc<NodeCore>, body: &[u8], respond: Responder) {
+    let Ok(name) = codec::decode::<String>(body) else { return };
+    let answer = predecessor_named(&node, &name).await;
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&answer, out));
+}
+
+async fn predecessor_named(node: &NodeCore, name: &str) -> Result<Predecessor, Wait> {
+    let automation = node.automation().ok_or_else(|| format!("{} lacks cluster.automatic", node.name))?;
+    let state = node.ring.load().state().clone();
+    let member = state.find_member(name).map_err(|refusal| refusal.detail)?;
+
+    let policy = automation.policy(node);
+    let observations = survey(node, automation).await;
+    Situation { me: node.id, state: &state, policy: &policy, observations: &observations }
+        .check_succession(member)?;
+
+    let action = format!("let a node with an empty volume go on as {name}");
+    automation.note_action(node.clock.wall_ms(), action);
+    let boot = state.reports().get(&member).map_or(Boot(0), |report| report.boot);
+    Ok(Predecessor { node: member, boot })
+}
+
+/// Asks a member whether this node may go on as the member that has its name. If so, the node ends, to start again
+/// with that identity.
+pub(crate) async fn ask_for_succession(
+    node: &NodeCore,
+    automation: &Automation,
+    network: &Network,
+    address: &str,
+) -> Result<(), Wait> {
+    let name = &node.name;
+    let ask = async {
+        let body = Bytes::from(codec::encode(name).map_err(|error| error.to_string())?);
+        let call =
+            network.call_address(address, families::SUCCESSION, families::VERSION, SUCCESSION_WITHIN, body);
+        let (_, answer) = call.await.map_err(|error| error.to_string())?;
+        codec::decode::<Result<Predecessor, Wait>>(&answer.body).map_err(|error| error.to_string())?
+    };
+
+    let predecessor = ask.await.map_err(|why| {
+        format!(
+            "this node has an empty volume, and waits to take the place of the member {name}: {why}. If that \
+             member's volume exists, mount it; otherwise see docs/automation.md"
+        )
+    })?;
+
+    let _ = automation.predecessor.set(predecessor);
+    node.end(Ending::Departed(format!(
+        "this node has an empty volume; it starts again as the member {name}, and fetches that member's data"
+    )));
+    Ok(())
+}

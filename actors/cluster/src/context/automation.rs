@@ -1,0 +1,260 @@
+//! The settings and the status of automatic membership on this node. Core has the
+//! [rules](ringwork_core::internal::automation), and `cluster::automation` carries them out.
+
+use crate::context::losses;
+use crate::context::node_core::NodeCore;
+use crate::context::run_time_settings::RunTimeSetting;
+use ringwork_core::cluster::metadata::Family;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::automation::{Observation, Policy, Presence};
+use ringwork_core::limits::NODE_NAME_BYTES_MAX;
+use ringwork_platform::locks::locked;
+use ringwork_platform::telemetry::Counter;
+use ringwork_platform::time::Moment;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+/// The run-time setting that pauses the automation.
+pub const AUTOMATIC: &str = "cluster.automatic";
+/// The run-time setting with the names of the nodes that must not be members.
+pub const EXCLUDED: &str = "cluster.excluded";
+/// Its value if there are none.
+pub const NOBODY: &str = "none";
+const EXCLUDED_MAX: usize = 256;
+const ACTIONS_KEPT: usize = 20;
+/// A node that waits for a cluster asks its seeds more often than this.
+const CANDIDATE_COUNTS_FOR: Duration = Duration::from_secs(30);
+
+/// The settings of automatic membership.
+#[derive(Clone, Copy, Debug)]
+pub struct AutomationOptions {
+    /// The number of nodes with which a new cluster forms.
+    pub expected_nodes: usize,
+    /// How long a member must be down before it is removed. `None` is never.
+    pub remove_after: Option<Duration>,
+}
+
+/// What the automation has done on one node since its start, and what it waits for.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AutomationStatus {
+    /// Whether an operator has paused it.
+    pub is_paused: bool,
+    /// Whether members that stay down are removed.
+    pub removes_members: bool,
+    /// Why it does not act now. Null if there is nothing to do, or another member acts.
+    pub waits_because: Option<String>,
+    /// Its last actions, the oldest first, each with its time in milliseconds since 1970.
+    pub actions: Vec<(u64, String)>,
+}
+
+/// The member as which a node with an empty volume goes on.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Predecessor {
+    /// Its id.
+    pub node: NodeId,
+    /// The last of its starts that the cluster knows.
+    pub boot: Boot,
+}
+
+/// The state of the automation on a node that has it.
+pub struct Automation {
+    pub(crate) options: AutomationOptions,
+    status: Mutex<AutomationStatus>,
+    excluded: Mutex<BTreeSet<String>>,
+    presence: Mutex<Presence>,
+    /// The nodes that have asked to join while this one was in no cluster, and when they last did.
+    candidates: Mutex<BTreeMap<NodeId, Moment>>,
+    is_formed: AtomicBool,
+    pub(crate) has_begun_to_leave: AtomicBool,
+    pub(crate) predecessor: OnceLock<Predecessor>,
+    /// The number of its actions.
+    pub actions: Counter,
+}
+
+impl Automation {
+    /// Gives a starting node the automation. Returns the run-time settings that control it.
+    pub fn install(node: &NodeCore, options: AutomationOptions) -> Vec<RunTimeSetting> {
+        let status =
+            AutomationStatus { removes_members: options.remove_after.is_some(), ..Default::default() };
+        let automation = node.founding.automation.get_or_init(|| {
+            Arc::new(Self {
+                options,
+                status: Mutex::new(status),
+                excluded: Mutex::default(),
+                presence: Mutex::default(),
+                candidates: Mutex::default(),
+                is_formed: AtomicBool::new(false),
+                has_begun_to_leave: AtomicBool::new(false),
+                predecessor: OnceLock::new(),
+                actions: Counter::default(),
+            })
+        });
+        vec![automation.clone().pause_setting(), automation.clone().exclusion_setting()]
+    }
+
+    fn pause_setting(self: Arc<Self>) -> RunTimeSetting {
+        let read = |text: &str| text.parse::<bool>().map_err(|_| "it takes true or false".to_owned());
+        RunTimeSetting {
+            key: AUTOMATIC.to_owned(),
+            family: Family::Settings,
+            takes: "true, or false to pause the automation".to_owned(),
+            configured: true.to_string(),
+            check: Box::new(move |text| read(text).map(drop)),
+            apply: Box::new(move |text| read(text).map(|is_on| locked(&self.status).is_paused = !is_on)),
+        }
+    }
+
+    fn exclusion_setting(self: Arc<Self>) -> RunTimeSetting {
+        RunTimeSetting {
+            key: EXCLUDED.to_owned(),
+            family: Family::Settings,
+            takes: format!("the names of nodes that are to leave, with commas between; or {NOBODY}"),
+            configured: NOBODY.to_owned(),
+            check: Box::new(|text| parse_names(text).map(drop)),
+            apply: Box::new(move |text| parse_names(text).map(|names| *locked(&self.excluded) = names)),
+        }
+    }
+
+    /// For operators.
+    pub fn status(&self) -> AutomationStatus {
+        locked(&self.status).clone()
+    }
+
+    /// The member as which this node is to start again, once it has stopped.
+    pub fn predecessor(&self) -> Option<Predecessor> {
+        self.predecessor.get().copied()
+    }
+
+    /// Whether this run of the node has handed over its data, as opposed to being removed by force.
+    pub fn has_begun_to_leave(&self) -> bool {
+        self.has_begun_to_leave.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_excluded(&self, name: &str) -> bool {
+        locked(&self.excluded).contains(name)
+    }
+
+    pub(crate) fn policy(&self, node: &NodeCore) -> Policy {
+        Policy {
+            expected_nodes: self.options.expected_nodes,
+            remove_after: self.options.remove_after,
+            excluded: locked(&self.excluded).clone(),
+            copies: node.copies(),
+            fewest_copies: losses::fewest_copies(node),
+        }
+    }
+
+    /// What this node knows now.
+    pub(crate) fn observe(&self, node: &NodeCore) -> Observation {
+        let view = node.ring.load();
+        let now = node.clock.moment();
+        let (groups_working, groups) =
+            node.entity_hooks().map(|hooks| hooks.replicas.working_groups()).unwrap_or_default();
+
+        let mut presence = locked(&self.presence);
+        let is_down = |member| member != node.id && view.availability(member) == Availability::Down;
+        presence.update(view.state(), is_down, now);
+
+        Observation {
+            is_paused: locked(&self.status).is_paused,
+            stamp: view.state().stamp(),
+            down_for: presence.durations(true, now),
+            up_for: presence.durations(false, now),
+            missing: losses::missing_here(node).into_keys().collect(),
+            groups,
+            groups_working,
+        }
+    }
+
+    /// Logs the reason if it is new.
+    pub(crate) fn note_wait(&self, reason: Option<String>) {
+        let before = std::mem::replace(&mut locked(&self.status).waits_because, reason.clone());
+        if let Some(reason) = reason.filter(|reason| before.as_ref() != Some(reason)) {
+            tracing::info!("the automation waits: {reason}");
+        }
+    }
+
+    pub(crate) fn note_action(&self, now_ms: u64, action: String) {
+        tracing::warn!("the automation has {action}");
+        self.actions.increment();
+
+        let mut status = locked(&self.status);
+        status.waits_because = None;
+        if status.actions.len() == ACTIONS_KEPT {
+            status.actions.remove(0);
+        }
+        status.actions.push((now_ms, action));
+    }
+
+    pub(crate) fn note_candidate(&self, candidate: NodeId, now: Moment) {
+        let mut candidates = locked(&self.candidates);
+        candidates.retain(|_, asked| now < *asked + CANDIDATE_COUNTS_FOR);
+        if candidates.len() < self.options.expected_nodes || candidates.contains_key(&candidate) {
+            candidates.insert(candidate, now);
+        }
+    }
+
+    /// How many nodes wait for a cluster to be created, this one included.
+    pub(crate) fn candidates(&self, now: Moment) -> usize {
+        1 + locked(&self.candidates).values().filter(|asked| now < **asked + CANDIDATE_COUNTS_FOR).count()
+    }
+}
+
+/// Reads a value of [`EXCLUDED`].
+pub fn parse_names(text: &str) -> Result<BTreeSet<String>, String> {
+    let names = text.split(',').map(str::trim).filter(|_| text.trim() != NOBODY);
+    let names = BTreeSet::from_iter(names.map(str::to_owned));
+
+    let is_name = |name: &String| {
+        (1..=NODE_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(|c: char| c.is_whitespace())
+    };
+    if names.len() > EXCLUDED_MAX || !names.iter().all(is_name) {
+        return Err(format!("it takes up to {EXCLUDED_MAX} names of nodes with commas between, or {NOBODY}"));
+    }
+    Ok(names)
+}
+
+impl NodeCore {
+    /// `None` without `cluster.automatic`.
+    #[doc(hidden)]
+    pub fn automation(&self) -> Option<&Arc<Automation>> {
+        self.founding.automation.get()
+    }
+
+    /// Whether the cluster waits for its expected nodes. It serves no requests until then, because all copies would
+    /// be on one node.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_forming(&self) -> bool {
+        let Some(automation) = self.automation() else { return false };
+        if automation.is_formed.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        let is_forming = self.ring.load().state().is_forming(automation.options.expected_nodes);
+        automation.is_formed.store(!is_forming, Ordering::Relaxed);
+        is_forming
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excluded_names_are_read_as_people_write_them() {
+        assert_eq!(parse_names(" n4, n5 ,n4"), Ok(["n4", "n5"].map(str::to_owned).into()));
+        assert_eq!(parse_names("none"), Ok(BTreeSet::new()));
+
+        let too_many = Vec::from_iter((0..=EXCLUDED_MAX).map(|number| format!("n{number}"))).join(",");
+        for text in ["", "n4,,n5", "n4 n5", &too_many] {
+            assert!(parse_names(text).is_err(), "{text}");
+        }
+    }
+}

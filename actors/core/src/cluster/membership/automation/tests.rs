@@ -1,0 +1,230 @@
+//! Each rule of the automation, on a cluster whose nodes are named n1, n2, … in the order of their ids.
+
+use super::*;
+use crate::cluster::membership::{Joiner, Member, Report};
+use crate::ids::ClusterId;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn id(number: u8) -> NodeId {
+    NodeId([number; 16])
+}
+
+struct Cluster {
+    state: ClusterState,
+    policy: Policy,
+    /// The nodes that do not answer, and for how long the others have seen them as down.
+    down_for: Vec<(NodeId, Duration)>,
+}
+
+impl Cluster {
+    fn founded() -> Self {
+        let founder = Member::new("n1", "n1:1", Some("zone1"), Status::Valid, id(1)).unwrap();
+        Self {
+            state: ClusterState::born(ClusterId([7; 16]), 15.try_into().unwrap(), id(1), founder),
+            policy: Policy {
+                expected_nodes: 3,
+                remove_after: Some(HOUR),
+                excluded: BTreeSet::new(),
+                copies: 3,
+                fewest_copies: 3,
+            },
+            down_for: Vec::new(),
+        }
+    }
+
+    fn of(nodes: u8) -> Self {
+        let mut cluster = Self::founded();
+        (2..=nodes).for_each(|number| cluster.join(number));
+        cluster.take_next_step(1);
+
+        for partition in cluster.state.size().partitions() {
+            cluster.state.pass_on(id(1), partition);
+        }
+        cluster.report();
+        cluster
+    }
+
+    fn join(&mut self, number: u8) {
+        let joiner = Joiner {
+            node: id(number),
+            name: format!("n{number}"),
+            address: format!("n{number}:1"),
+            location: Some(format!("zone{}", number % 3)),
+            ring_size: self.state.size(),
+            member_of: None,
+            rebuilds: false,
+        };
+        self.state.admit(&joiner, id(1)).unwrap();
+        self.report();
+    }
+
+    /// All members report that they have seen the present state.
+    fn report(&mut self) {
+        let seen = self.state.stamp();
+        for member in Vec::from_iter(self.state.members().map(|(member, _)| member)) {
+            let sequence = self.state.reports().get(&member).map_or(0, |report| report.sequence) + 1;
+            self.state.report(member, Report { seen, sequence, ..Report::first(Boot(1)) });
+        }
+    }
+
+    fn observations(&self) -> BTreeMap<NodeId, Observation> {
+        let members = self.state.members().map(|(member, _)| member);
+        let up = Vec::from_iter(members.filter(|member| duration_of(&self.down_for, *member).is_none()));
+        let observation = Observation {
+            stamp: self.state.stamp(),
+            down_for: self.down_for.clone(),
+            up_for: up.iter().map(|member| (*member, HOUR)).collect(),
+            ..Observation::default()
+        };
+        up.into_iter().map(|member| (member, observation.clone())).collect()
+    }
+
+    /// What a node decides after the observation of one node has been changed.
+    fn decide_with(
+        &self,
+        me: u8,
+        of: u8,
+        change: impl FnOnce(&mut Observation),
+    ) -> Result<Option<Step>, Wait> {
+        let mut observations = self.observations();
+        change(observations.get_mut(&id(of)).unwrap());
+        Situation { me: id(me), state: &self.state, policy: &self.policy, observations: &observations }
+            .decide()
+    }
+
+    fn decide(&self, me: u8) -> Result<Option<Step>, Wait> {
+        self.decide_with(me, me, |_| {})
+    }
+
+    fn succession(&self, of: u8) -> Result<(), Wait> {
+        let observations = &self.observations();
+        Situation { me: id(1), state: &self.state, policy: &self.policy, observations }
+            .check_succession(id(of))
+    }
+
+    fn take_next_step(&mut self, me: u8) {
+        let staged = self.state.with_step_staged(&self.decide(me).unwrap().unwrap(), id(me)).unwrap();
+        let plan = staged.plan().unwrap();
+        self.state = staged.committed_with(&plan, id(me)).unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_waits<T: std::fmt::Debug>(decided: Result<T, Wait>, reason: &str) {
+    assert!(decided.as_ref().is_err_and(|why| why.contains(reason)), "{decided:?}");
+}
+
+#[test]
+fn a_cluster_forms_with_the_expected_nodes_and_forgetting_a_joiner_does_not_form_it() {
+    let mut cluster = Cluster::founded();
+    cluster.join(2);
+    assert_waits(cluster.decide(1), "2 of the 3 nodes");
+
+    cluster.join(3);
+    cluster.down_for = vec![(id(3), JOINER_FORGOTTEN_AFTER)];
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Forget(id(3)))));
+    cluster.state = cluster.state.with_step_staged(&Step::Forget(id(3)), id(1)).unwrap();
+    assert!(cluster.state.is_forming(3));
+
+    cluster.join(4);
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Admit(vec![id(2), id(4)]))));
+}
+
+#[test]
+fn one_member_acts_and_takes_one_step_at_a_time() {
+    let mut cluster = Cluster::of(3);
+    assert_eq!(cluster.decide(1), Ok(None));
+
+    cluster.join(4);
+    assert_eq!(cluster.decide(2), Ok(None));
+    assert_waits(cluster.decide_with(1, 1, |own| own.up_for[3].1 = Duration::ZERO), "must be up for");
+    assert_waits(cluster.decide_with(1, 3, |other| other.is_paused = true), "paused");
+    assert_waits(cluster.decide_with(1, 3, |other| other.stamp ^= 1), "do not agree");
+    assert_waits(cluster.decide_with(1, 3, |other| other.down_for.push((id(1), HOUR))), "do not agree");
+
+    cluster.take_next_step(1);
+    cluster.join(5);
+    assert_waits(cluster.decide(1), "still moving");
+}
+
+#[test]
+fn changes_that_an_operator_has_staged_are_left_alone() {
+    let mut cluster = Cluster::of(3);
+    cluster.state.stage_rebalance(id(1));
+    cluster.join(4);
+    assert_waits(cluster.decide(1), "an operator has staged");
+}
+
+#[test]
+fn a_dead_claimant_is_removed_when_all_have_seen_it_down_for_long_enough() {
+    let mut cluster = Cluster::of(5);
+    cluster.down_for = vec![(id(1), HOUR)];
+    assert_waits(cluster.decide_with(2, 5, |other| other.down_for[0].1 = HOUR / 2), "not yet");
+    assert_waits(cluster.decide_with(2, 5, |other| other.down_for.clear()), "not down");
+
+    cluster.policy.remove_after = None;
+    assert_waits(cluster.decide(2), "is not set");
+
+    cluster.policy.remove_after = Some(HOUR);
+    cluster.take_next_step(2);
+    assert_eq!(cluster.state.status(id(1)), Some(Status::Removed));
+    assert!(cluster.state.staging().changes.is_empty());
+}
+
+#[test]
+fn nothing_is_given_up_without_a_majority_or_with_the_last_copies() {
+    let mut cluster = Cluster::of(5);
+    cluster.down_for = vec![(id(3), HOUR), (id(4), HOUR), (id(5), HOUR)];
+    assert_waits(cluster.decide(1), "no majority");
+    assert_waits(cluster.succession(5), "no majority");
+
+    cluster.down_for.remove(0);
+    assert_waits(cluster.decide(1), "last copies");
+    assert_waits(cluster.succession(5), "last copies");
+
+    cluster.down_for.remove(0);
+    assert_eq!(cluster.succession(5), Ok(()));
+    assert_waits(cluster.succession(4), "is running");
+    assert_waits(cluster.decide_with(1, 2, |other| other.groups = 1), "groups of entities");
+
+    let all = Vec::from_iter(cluster.state.size().partitions());
+    assert_waits(cluster.decide_with(1, 4, |other| other.missing = all), "last copies");
+
+    cluster.policy.fewest_copies = 1;
+    assert_waits(cluster.succession(5), "last copies");
+}
+
+#[test]
+fn the_only_node_of_a_location_waits_for_a_replacement_there() {
+    let mut cluster = Cluster::of(5);
+    cluster.down_for = vec![(id(3), HOUR)];
+    cluster.join(7);
+    assert_waits(cluster.decide(1), "too few locations");
+
+    cluster.join(9);
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove { lost: id(3), replacement: Some(id(9)) })));
+}
+
+#[test]
+fn excluded_members_leave_if_enough_remain() {
+    let mut cluster = Cluster::of(5);
+    cluster.policy.excluded = ["n4", "n5"].map(str::to_owned).into();
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Leave(vec![id(4), id(5)]))));
+
+    cluster.policy.excluded.insert("n1".to_owned());
+    assert_waits(cluster.decide(1), "too few nodes");
+}
+
+#[test]
+fn a_restart_between_two_updates_begins_the_absence_again() {
+    let mut cluster = Cluster::of(3);
+    let mut presence = Presence::default();
+    presence.update(&cluster.state, |member| member == id(3), Duration::ZERO);
+    presence.update(&cluster.state, |member| member == id(3), HOUR);
+    assert_eq!(presence.durations(true, HOUR), [(id(3), HOUR)]);
+
+    cluster.state.report(id(3), Report::first(Boot(2)));
+    presence.update(&cluster.state, |member| member == id(3), 2 * HOUR);
+    assert_eq!(presence.durations(true, 2 * HOUR), [(id(3), Duration::ZERO)]);
+}

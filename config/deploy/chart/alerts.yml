@@ -1,0 +1,248 @@
+# Alert rules for Prometheus. They assume one job for each cluster. tests/process/alerts.rs causes each trouble.
+groups:
+  - name: ringwork
+    rules:
+      # Dead nodes report nothing, so the job is known by its earlier samples.
+      - alert: RingworkClusterDown
+        expr: max by (job) (up) == 0 and on (job) last_over_time(ringwork_ready[1w])
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of the cluster answers."
+          description: "Start the nodes. If they run, check the address and the login with which Prometheus asks."
+      - alert: RingworkMemberDown
+        expr: max by (job) (ringwork_members{state="down"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A member of the cluster is down."
+          description: "Start it, or replace it. See docs/failures.md."
+      - alert: RingworkNotReady
+        expr: ringwork_ready == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not serve requests."
+          description: "Its /health/ready has the reason."
+      - alert: RingworkDataLost
+        expr: max by (job) (ringwork_partitions_lost) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some keys have lost data on all of their replicas, and are refused."
+          description: "Run 'ringwork doctor', and keep store.damaged on every node. See docs/failures.md."
+      - alert: RingworkJoinNotCommitted
+        expr: max by (job) (ringwork_members_joining) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Nodes have asked to join, and hold no copies of the data yet."
+          description: "Run 'ringwork cluster plan' and 'ringwork cluster commit'."
+      - alert: RingworkAutomationWaits
+        expr: max by (job) (ringwork_automation_waiting) > 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster cannot change its membership by itself."
+          description: "'ringwork doctor' and the dashboard have the reason. See docs/automation.md."
+      - alert: RingworkNotSettled
+        expr: min by (job) (ringwork_settled) == 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Partitions have been moving for six hours."
+          description: "'ringwork handoff status' shows what they wait for."
+      - alert: RingworkRequestsFail
+        expr: >-
+          sum by (job, module) (rate(ringwork_request_duration_seconds_count{module!="admin", outcome=~"refused|unknown|failed"}[5m]))
+          / sum by (job, module) (rate(ringwork_request_duration_seconds_count[5m])) > 0.01
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "More than 1 % of the requests to {{ $labels.module }} are not served."
+          description: "Run 'ringwork doctor'."
+      - alert: RingworkRequestsSlow
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (job, module, le) (rate(ringwork_request_duration_seconds_bucket{module!="admin"}[5m]))) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One request in a hundred to {{ $labels.module }} takes more than a second."
+          description: "Look for a node with a slow disk, or without idle CPU."
+      - alert: RingworkDiskFull
+        expr: ringwork_disk_full == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because its disk is nearly full."
+          description: "Enlarge the disk, or delete data and run 'ringwork compact'."
+      - alert: RingworkDiskFillsUp
+        expr: >-
+          ringwork_disk_free_bytes / ringwork_disk_size_bytes < 0.4
+          and predict_linear(ringwork_disk_free_bytes[6h], 86400) < 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day."
+          description: "Enlarge the disk, or join more nodes."
+      - alert: RingworkDiskDamaged
+        expr: ringwork_store_damage_kept > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has met damage on its disk."
+          description: "Check the disk. When 'ringwork wait safe' passes, delete store.damaged in the node's data directory."
+      - alert: RingworkDamageDoesNotHeal
+        expr: ringwork_store_keyspaces_damaged > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data that it cannot replace."
+          description: "Start the nodes that have the other copies. See docs/failures.md."
+      - alert: RingworkDiskSlow
+        expr: ringwork_disk_slow == 1 or ringwork_disk_hung == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes 100 ms or more for a sync."
+          description: "Check the disk, and what else uses it."
+      - alert: RingworkMemoryHigh
+        expr: ringwork_memory_resident_bytes / ringwork_memory_limit_bytes > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90 % of its memory."
+          description: "Give it more memory, or join more nodes."
+      - alert: RingworkOpenFilesHigh
+        expr: ringwork_open_files / ringwork_open_files_limit > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has nearly as many files open as it may."
+          description: "Raise its limit of open files, and restart it."
+      - alert: RingworkCertificateExpires
+        expr: ringwork_certificate_expires_timestamp_seconds - time() < 30 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 30 days."
+          description: "Renew it. See docs/security.md."
+      - alert: RingworkLoginsFail
+        expr: rate(ringwork_logins_failed_total[10m]) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses more than one login a second."
+          description: "A client has an old password, or somebody is guessing."
+      - alert: RingworkEntitiesUnavailable
+        expr: ringwork_entity_groups_without_leader > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has groups of entities without a leader or a majority."
+          description: "Their keys refuse calls. Run the command 'entities status'."
+      - alert: RingworkEntitiesAtRisk
+        expr: ringwork_entity_groups_at_risk > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} leads groups of entities that cannot lose another voter."
+          description: "Start the missing node, or replace it."
+      - alert: RingworkRunsStuck
+        expr: ringwork_entity_runs_stuck > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has runs of workflows that cannot go on."
+          description: "The command 'entities runs --stuck' says why."
+      - alert: RingworkKeysNeedAttention
+        expr: ringwork_entity_keys_near_limit + ringwork_entity_keys_beyond_limit + ringwork_entity_keys_unindexed + ringwork_entity_keys_unmigrated > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has keys that outgrow a limit, or cannot be indexed or migrated."
+          description: "The command 'doctor' names them."
+      - alert: RingworkArchiveLags
+        expr: ringwork_entity_archive_lag_seconds > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of the entities of {{ $labels.instance }} is behind."
+          description: "See whether the command 'backup --follow' runs, and what it says."
+      - alert: RingworkEntityStandbyLags
+        expr: ringwork_entity_standby_lag_seconds > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby of the entities of {{ $labels.instance }} is behind."
+          description: "See whether the command 'restore --follow' runs, and what it says."
+      - alert: RingworkLinkLags
+        expr: ringwork_replication_lag_seconds > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link {{ $labels.link }} is more than five minutes behind at {{ $labels.instance }}."
+          description: "Run 'ringwork replication status' for its last error."
+      - alert: RingworkLinkExpires
+        expr: ringwork_replication_expires_in_seconds < ringwork_replication_lag_seconds
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The link {{ $labels.link }} has used up half of the time for which it may be down."
+          description: "Repair it now. After it has expired, the side without clients has to be filled anew. See docs/replication.md."
+      - alert: RingworkStandbyLags
+        expr: ringwork_replication_source_lag_seconds > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lacks writes of the cluster {{ $labels.source }}, or its first copy has not finished."
+          description: "Run 'ringwork replication status' there, and at the source."
+      - alert: RingworkCallInQuarantine
+        expr: max without (instance) (ringwork_quarantined_calls) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.method }} of {{ $labels.module }} {{ $labels.key }} has crashed a node, and is refused."
+          description: "Correct the program, and run 'ringwork quarantine release'. See docs/quarantine.md."
+      - alert: RingworkJobsWait
+        expr: ringwork_outbox_oldest_due_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Timers, messages or effects have waited for more than a minute at {{ $labels.instance }}."
+          description: "A receiver or an effect is slow, or an earlier message fails. 'ringwork doctor' names the key."
+      - alert: RingworkVisitorKeysFail
+        expr: ringwork_visitor_keys_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew the keys of the identity provider."
+          description: "Tokens of new keys are refused, and withdrawn keys still count. 'ringwork doctor' says why."

@@ -1,0 +1,68 @@
+{{- define "backup" }}
+{{- $name := .Release.Name -}}
+metadata:
+  labels: {app: {{ $name }}-backup}
+spec:
+  {{- include "pod" . | nindent 2 }}
+  restartPolicy: OnFailure
+  containers:
+    - name: backup
+      image: {{ quote .Values.image }}
+      command:
+        - ringwork
+        - backup
+        - {{ .Values.backup.target | default "/var/lib/ringwork/backups" | quote }}
+      env:
+        - {name: RINGWORK_NODE, value: "https://{{ $name }}:8098"}
+        - {name: RINGWORK_CERTIFICATES, value: /etc/ringwork/secret}
+        - {name: RINGWORK_LOGIN_FILE, value: /etc/ringwork/secret/backup-token}
+        {{- range .Values.backup.env }}
+        - {{ toJson . }}
+        {{- end }}
+      resources:
+        requests: {cpu: 100m, memory: 256Mi}
+      {{- include "container" . | nindent 6 }}
+      volumeMounts:
+        - {name: secret, mountPath: /etc/ringwork/secret, readOnly: true}
+        - {name: tmp, mountPath: /tmp}
+        {{- if not .Values.backup.target }}
+        - {name: backup, mountPath: /var/lib/ringwork}
+        {{- end }}
+  volumes:
+    {{- include "secretVolume" (list . "authority.pem" "backup-token") | nindent 4 }}
+    - {name: tmp, emptyDir: {}}
+    {{- if not .Values.backup.target }}
+    - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}-backup}}
+    {{- end }}
+{{- end }}
+
+{{- if .Values.backup.enabled }}
+{{- $name := .Release.Name }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-backup
+spec:
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        {{- include "backup" . | nindent 8 }}
+{{- if not .Values.backup.target }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}-backup
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with .Values.storage.class }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ .Values.backup.size }}}
+{{- end }}
+{{- end }}
