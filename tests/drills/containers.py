@@ -18,6 +18,7 @@ from pathlib import Path
 from nodes import Failure, require
 
 SUBNET = "10.77.0"
+HOST_NUMBERS = iter(range(10, 250))
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 HOSTS_BYTES = 4096
 INSIDE = "RINGWORK_DRILL_IS_ISOLATED"
@@ -117,7 +118,6 @@ class Network:
     def __init__(self, directory: Path) -> None:
         self.hosts_file = directory / "hosts"
         self.hosts_file.touch(mode=0o644)
-        self.numbers = iter(range(10, 250))
         self.set_names([])
 
     def set_names(self, names: Sequence[tuple[str, str]]) -> None:
@@ -128,7 +128,7 @@ class Network:
 
     def attach(self) -> str:
         """Returns a new address, which is also the name of its namespace."""
-        number = next(self.numbers)
+        number = next(HOST_NUMBERS)
         address = f"{SUBNET}.{number}"
         for command in (
             f"netns add {address}",

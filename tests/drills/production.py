@@ -8,8 +8,8 @@ project of `ringwork new NAME --entity` will do. The drill needs what containers
 kubectl, kube-apiserver, kube-controller-manager, etcd and docker-compose, which conda-forge has, and prometheus.
 
 `kubernetes` takes about ten minutes. Under load on entities and chat it installs the chart, rolls out a release, grows
-from three nodes to five, empties a volume, loses a machine for good, shrinks to three, restarts all pods at new
-addresses, and passes the expiry of the certificates.
+from three nodes to five, empties a volume, loses a machine for good, shrinks to three, grows and rolls that back,
+restarts all pods at new addresses, and passes the expiry of the certificates.
 """
 
 import argparse
@@ -230,6 +230,12 @@ class KubernetesDrill:
 
         with self.step("shrink to three", 3):
             self.helm("upgrade", "replicas=3")
+
+        with self.step("grow to four, on the volume of a node that has left", 4):
+            self.helm("upgrade", "replicas=4")
+
+        with self.step("roll back to the release with three", 3):
+            run("helm", "rollback", self.name, "2", "--timeout=10m")
 
         with self.step("restart all at new addresses", 3, is_planned=False):
             pods = self.cluster.of_app(self.name)

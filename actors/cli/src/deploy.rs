@@ -8,7 +8,7 @@ pub use files::{File, Program};
 
 use files::Machines;
 use ringwork_server::command::client::{CliError, write_line};
-use ringwork_server::settings::is_endpoint;
+use ringwork_server::settings::{NODE_NAME_CHARACTERS_MAX, is_endpoint};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
@@ -56,7 +56,7 @@ enum Orchestrator {
     },
     /// Services on your own machines, and a script that installs them over SSH.
     Systemd {
-        /// The name or IP address of each machine. Add later machines at the end.
+        /// The name or IP address of each machine. It is also the name of its node. The first three are the seeds.
         #[arg(value_name = "HOST", num_args = 3..=HOSTS_MAX, required = true, value_parser = checked_host)]
         hosts: Vec<String>,
         /// The machine that keeps the backups and runs Prometheus. By default the first one.
@@ -78,10 +78,11 @@ fn checked_image(text: &str) -> Result<String, String> {
 
 fn checked_host(text: &str) -> Result<String, String> {
     let host = text.trim().trim_matches(['[', ']']).to_ascii_lowercase();
-    let is_host = is_endpoint(&format!("{}:1", files::in_url(&host)));
-    is_host
-        .then_some(host)
-        .ok_or_else(|| "write a host name or an IP address, without a user or a port".to_owned())
+    let is_host =
+        is_endpoint(&format!("{}:1", files::in_url(&host))) && host.len() <= NODE_NAME_CHARACTERS_MAX;
+    is_host.then_some(host).ok_or_else(|| {
+        "write an IP address or a host name of up to 64 characters, without a user or a port".to_owned()
+    })
 }
 
 /// The directory as the files name it. The build of the image starts from the current directory.
@@ -109,6 +110,13 @@ pub(crate) fn run(
 ) -> Result<(), CliError> {
     let out = checked_directory(&arguments.out)?;
     let name = program.service_name();
+
+    if std::fs::read_to_string("Cargo.toml").is_ok_and(|manifest| program.is_foreign_to(&manifest)) {
+        return Err(CliError::Usage(
+            "these files would deploy ringwork without this project's modules; run 'cargo run -- deploy' instead"
+                .to_owned(),
+        ));
+    }
 
     let (files, next) = match arguments.orchestrator {
         Orchestrator::Compose => {
@@ -193,6 +201,15 @@ mod tests {
         assert!(
             checked_image("registry.example:5000/shop@sha256:0a").is_ok() && checked_image("a\"b").is_err()
         );
+    }
+
+    #[test]
+    fn ringwork_does_not_deploy_itself_in_place_of_a_project() {
+        let [own, shop] = ["ringwork", "shop"].map(|name| Program::new(name, |_| true));
+        let manifest = "[package]\nname = \"shop\"\n";
+
+        assert!(own.is_foreign_to(manifest) && !shop.is_foreign_to(manifest));
+        assert!(!own.is_foreign_to("[package]\r\nname = \"ringwork\"\r\n"));
     }
 
     #[test]

@@ -220,9 +220,10 @@ async fn serve(
             Ending::Failed(why) => return Err(failed(format!("the node ends: {why}"))),
             Ending::Departed(why) => {
                 starts_again = core.automation().is_some_and(|automation| !automation.has_begun_to_leave());
-                match core.automation().filter(|automation| starts_again && automation.predecessor().is_none()) {
-                    Some(_) => tracing::warn!(target: LOG_TARGET, "this node was removed, and starts again as a new one"),
-                    None => tracing::info!(target: LOG_TARGET, "{why}"),
+                if starts_again && core.automation().is_some_and(|it| it.predecessor().is_none()) {
+                    tracing::warn!(target: LOG_TARGET, "this node was removed, and starts again as a new one");
+                } else {
+                    tracing::info!(target: LOG_TARGET, "{why}");
                 }
             }
         },

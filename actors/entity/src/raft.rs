@@ -199,6 +199,12 @@ impl Replica {
 
     pub(crate) fn receive(&mut self, node: NodeId, message: Message, input: ReplicaInput) {
         let Message { from, body, .. } = message;
+
+        // A replica is back when its node has run on another volume meanwhile. The probe shows if the message is old.
+        if !matches!(body, Body::Gone) && self.gone.remove(&from) {
+            self.probe(from);
+        }
+
         match body {
             Body::Append(append) => self.follow(from, node, append, input),
             Body::Acknowledge(acknowledgement) => self.count(from, acknowledgement, input),

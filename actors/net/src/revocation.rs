@@ -104,7 +104,8 @@ impl Revocations {
                 entries.siblings(key).filter_map(|version| from_stored::<Revocation>(&version.value).ok());
             versions.min_by_key(|revocation| revocation.issued_before)
         };
-        Self(entries.keys().filter_map(earliest).collect())
+        let revokes = |entry: &Revocation| entry.serial.is_some() || entry.issued_before.is_some();
+        Self(entries.keys().filter_map(earliest).filter(revokes).collect())
     }
 
     pub(super) fn contains(&self, certificate: &Shown) -> bool {
@@ -133,6 +134,13 @@ pub fn spare_own(metadata: &mut Metadata, state: &ClusterState, me: NodeId, own:
     if !is_noted && let Err(error) = metadata.put(&namespace, &key, value, at) {
         tracing::warn!(%error, "cannot record the certificate of this node");
     }
+}
+
+/// Notes that the removal of this node revokes nothing. As the earliest one, that note overrides those of other members.
+#[doc(hidden)]
+pub fn spare_removed(metadata: &mut Metadata, node: NodeId, name: &str, at: At) -> Result<(), EntryRefusal> {
+    let note = Revocation { holder: format!("node {name}"), serial: None, issued_before: None };
+    note.put(metadata, &format!("removed {node}"), at)
 }
 
 /// When the oldest certificate of this holder was issued that a present member uses.

@@ -24,7 +24,7 @@ fn wait_for_line(node: &RunningNode, line: &str) {
 #[test]
 fn a_cluster_forms_heals_and_shrinks_without_plans_and_commits() {
     let directory = tempfile::tempdir().unwrap();
-    let addresses = [(); 4].map(|()| (own_address(), own_address()));
+    let addresses = [(); 5].map(|()| (own_address(), own_address()));
     let launch = |number: usize| {
         let (http, cluster) = addresses[number - 1];
         let name = format!("n{number}");
@@ -42,11 +42,23 @@ fn a_cluster_forms_heals_and_shrinks_without_plans_and_commits() {
     wait_for_line(&first, "ready at");
     assert_eq!(metric(&first, "automation_waiting", ""), 1.0);
     assert_eq!(send(first.address, "ann", "too early", "").unwrap().status, 503);
+    let findings = printed(&first, &["doctor"]);
+    assert!(
+        findings.contains("problem  automation: no member serves") && !findings.contains("'commit'"),
+        "{findings}"
+    );
 
     let mut fourth = launch(4).spawn();
     wait_for_line(&first, "the automation has admitted n2, n3, n4");
     wait_safe(&first);
     assert_eq!(send(first.address, "ann", "hello", "?w=3").unwrap().status, 201);
+
+    // A node that was given a member's name does not take its place, not even while that member is down.
+    let (http, cluster) = addresses[4];
+    let namesake = Launch::new(&directory.path().join("namesake")).at(http, cluster).named("n2");
+    let namesake =
+        namesake.set(&["cluster.automatic=true", "cluster.ring_size=12"]).join(addresses[0].1).spawn();
+    wait_for_line(&namesake, "a member named n2 was running");
 
     // An empty volume. Nothing happens while the automation is paused.
     let id = id_of(&second);
@@ -61,9 +73,13 @@ fn a_cluster_forms_heals_and_shrinks_without_plans_and_commits() {
     wait_for_line(&second, "the store is new");
     wait_safe(&first);
     assert_eq!(id_of(&second), id);
+    assert!(!namesake.log().contains("to take the place of the member"), "{}", namesake.log());
+    namesake.kill();
 
     let refused = printed(&third, &["cluster", "keep", "n1", "n2", "--timeout", "5s"]);
     assert!(refused.contains("too few nodes would remain for 3 copies"), "{refused}");
+    let misspelt = printed(&third, &["cluster", "keep", "n1", "n2", "n3", "m4"]);
+    assert!(misspelt.contains("m4 is no member, and n4 would leave"), "{misspelt}");
     assert!(third.run(&["cluster", "keep", "n1", "n2", "n3", "--timeout", "90s"]).status.success());
     assert_eq!(fourth.wait().and_then(|status| status.code()), Some(0));
     assert_eq!(texts(second.address, "ann", "").unwrap(), ["hello"]);

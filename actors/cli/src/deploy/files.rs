@@ -17,9 +17,10 @@ const NAME_CHARACTERS_MAX: usize = 32;
 /// The modules that the templates ask for, by the names of their commands.
 const OPTIONAL_MODULES: [&str; 2] = ["entities", "kv"];
 
-const CHART: [(&str, &str); 9] = [
+const CHART: [(&str, &str); 10] = [
     ("Chart.yaml", template!("chart/Chart.yaml")),
     ("values.yaml", template!("chart/values.yaml")),
+    ("values.schema.json", template!("chart/values.schema.json")),
     ("alerts.yml", template!("alerts.yml")),
     ("templates/_helpers.tpl", template!("chart/templates/_helpers.tpl")),
     ("templates/nodes.yaml", template!("chart/templates/nodes.yaml")),
@@ -83,6 +84,11 @@ impl Program {
     /// cannot have `--locked`.
     fn build(&self) -> (&'static str, &'static str) {
         if self.name == RINGWORK { ("dist", "--locked --features s3 ") } else { ("release", "") }
+    }
+
+    /// Whether this is ringwork's own program, and the manifest is of a project that has another one.
+    pub(super) fn is_foreign_to(&self, manifest: &str) -> bool {
+        self.name == RINGWORK && !manifest.lines().any(|line| line.trim() == r#"name = "ringwork""#)
     }
 
     pub(super) fn build_command(&self) -> String {
@@ -184,10 +190,12 @@ impl Program {
             render("prometheus.yml", template!("prometheus.yml"), &[]),
             render("alerts.yml", template!("alerts.yml"), &[]),
         ];
-        for (number, host) in (1..).zip(hosts) {
+        for host in hosts {
+            // The name must not depend on the place in the list, from which machines are removed later.
+            let name = host.replace(':', "-");
             let any_address = if host.contains(':') { "[::]" } else { "0.0.0.0" };
             let own =
-                [("NODE", &*format!("n{number}")), ("HOST", &in_url(host)), ("ANY_ADDRESS", any_address)];
+                [("NODE", name.trim_matches('-')), ("HOST", &in_url(host)), ("ANY_ADDRESS", any_address)];
             files.push(render(&format!("{host}.toml"), template!("systemd/node.toml"), &own));
         }
         files
@@ -195,7 +203,7 @@ impl Program {
 }
 
 fn ignored_by_git() -> File {
-    File { path: ".gitignore".to_owned(), text: "/secret\n".to_owned() }
+    File { path: ".gitignore".to_owned(), text: "/secret*\n".to_owned() }
 }
 
 #[cfg(test)]

@@ -135,6 +135,7 @@ impl Findings {
     fn check_placement(&mut self, overview: &Overview, ring: &RingStatus) {
         let (cluster, replicas) = (&overview.cluster, overview.replicas);
         let holders = cluster.members.iter().filter(|member| member.partitions > 0).count();
+        let is_automatic = overview.reports.values().any(|report| report.automation.is_some());
         // The counts are for groups of 2, 3, … neighbours.
         let sharing = |violations: &[usize]| {
             violations.get(replicas.saturating_sub(2)).copied().filter(|_| replicas > 1)
@@ -146,6 +147,7 @@ impl Findings {
             // Whoever has started these nodes believes that they have copies.
             let is_uncommitted = cluster.members.iter().any(|member| member.status == "joining");
             let advice = match is_uncommitted {
+                _ if is_automatic => "start more nodes; the automation admits them",
                 true => "the joining nodes hold nothing yet: run 'ringwork cluster plan', then 'commit'",
                 false => "join more nodes; see 'ringwork cluster --help'",
             };
@@ -174,7 +176,8 @@ impl Findings {
             self.add("placement", false, found, "move to a larger ring; see docs/large-clusters.md");
         }
 
-        if !cluster.staged.is_empty() {
+        // The automation commits joins by itself, and reports the other changes that it waits for.
+        if !cluster.staged.is_empty() && !is_automatic {
             let found = format!("{} staged", counted(cluster.staged.len(), "change is", "changes are"));
             self.add("placement", false, found, "run 'ringwork cluster plan', then 'commit' or 'clear'");
         }

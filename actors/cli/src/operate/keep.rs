@@ -30,7 +30,7 @@ const UNANSWERED_MAX: Duration = Duration::from_secs(60);
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct KeepArguments {
-    /// The names of the nodes that stay. They need not be members yet.
+    /// The names of the nodes that stay. If no member is to leave, they need not be members yet.
     #[arg(value_name = "NODE", required = true)]
     names: Vec<String>,
     /// How long to wait.
@@ -49,6 +49,7 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     let clock = Clock::system();
     let begun = clock.moment();
     let mut answered_at = begun;
+    let mut shown = String::new();
     loop {
         // Each attempt has a new connection, which may reach another node.
         let obstacle = match overview(&node.client()?).await {
@@ -61,9 +62,16 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
             Err(error) => error.to_string(),
         };
 
+        if obstacle != shown && !node.json {
+            write_line(output, &printable(&obstacle))?;
+            shown.clone_from(&obstacle);
+        }
         if clock.moment() - begun >= timeout {
             let timeout = humantime::format_duration(timeout);
-            return Err(CliError::Failed(format!("after {timeout}, {}", printable(&obstacle))));
+            return Err(CliError::Failed(format!(
+                "after {timeout}, {}. The nodes still leave once they can; to call that off, keep all members",
+                printable(&obstacle)
+            )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -94,6 +102,15 @@ async fn exclude_others(client: &NodeClient, kept: &BTreeSet<String>) -> Result<
     if members.is_disjoint(kept) {
         let members = printable(&Vec::from_iter(members).join(", ")).into_owned();
         return Err(CliError::Usage(format!("none of these nodes is a member; the members are {members}")));
+    }
+
+    // A misspelt name would let the member leave that it was meant to keep.
+    let leaving = &members - kept;
+    if let Some(unknown) = kept.difference(&members).next().filter(|_| !leaving.is_empty()) {
+        let leaving = printable(&Vec::from_iter(leaving).join(", ")).into_owned();
+        return Err(CliError::Usage(format!(
+            "{unknown} is no member, and {leaving} would leave; correct the name, or wait until it has joined"
+        )));
     }
 
     let path = format!("/admin/settings/{EXCLUDED}");

@@ -1,26 +1,33 @@
 //! The task that changes the membership without an operator, and the question of a node with an empty volume whether
-//! it may take its former place. Core has the [rules](ringwork_core::internal::automation).
+//! it may take its former place. `rules` decides.
 
+mod rules;
+
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::claimant::change;
 use crate::cluster::compatibility;
 use crate::cluster::ring_manager::RingManager;
 use crate::context::automation::{Automation, Predecessor};
-use crate::context::condition;
 use crate::context::node_core::{Ending, NodeCore};
+use crate::context::{condition, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState, Status};
 use ringwork_core::ids::{Boot, NodeId};
-use ringwork_core::internal::automation::{Observation, Situation, Step, Wait};
+use ringwork_core::internal::automation::{Observation, Step};
 use ringwork_core::internal::copies;
 use ringwork_core::wire::codec;
-use ringwork_net::{Network, Responder, families};
+use ringwork_net::{Network, Responder, families, revocation};
 use ringwork_platform::post::Postbox;
+use rules::{Situation, Wait};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Enough for three failed readiness probes, and for proxies to hear of them.
+const LEAVING_FOR_MIN: Duration = Duration::from_secs(25);
 /// The member that is asked about a succession asks all others first.
 const SUCCESSION_WITHIN: Duration = Duration::from_secs(5);
 
@@ -32,19 +39,25 @@ pub async fn run(node: Weak<NodeCore>, ring_manager: Postbox<RingManager>) {
             automation.note_wait(act(&node, automation, &ring_manager).await.err());
         }
 
+        // No message tells the ring manager that the delay of the exit is over.
+        if automation.has_begun_to_leave() {
+            let _ = change(&ring_manager, |_| Ok(())).await;
+        }
+
         let pause = node.ticker.until_next(INTERVAL);
         drop(node);
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Remembers that this node leaves by plan, which its final state no longer shows.
-pub(crate) fn note_status(node: &NodeCore, status: Option<Status>) {
-    if let Some(automation) = node.automation()
-        && matches!(status, Some(Status::Leaving | Status::Exiting))
-    {
-        automation.has_begun_to_leave.store(true, Ordering::Relaxed);
-    }
+/// Notes when this node begins to leave. Returns whether it must stay although it may hold nothing, because load
+/// balancers may not have noticed yet that it is not ready.
+pub(crate) fn delays_exit(node: &NodeCore, status: Option<Status>) -> bool {
+    let is_leaving = matches!(status, Some(Status::Leaving | Status::Exiting));
+    node.automation().filter(|_| is_leaving).is_some_and(|automation| {
+        let now = node.clock.moment();
+        now < *automation.leaving_since.get_or_init(|| now) + LEAVING_FOR_MIN
+    })
 }
 
 /// The observations of this node and of the members that answer and have the automation.
@@ -102,7 +115,26 @@ async fn act(
     change(ring_manager, apply).await.map_err(|refusal| refusal.detail)?;
 
     automation.note_action(node.clock.wall_ms(), step.describe(&state));
-    Ok(())
+    match step {
+        Step::Forget(joiner) => spare_certificate(node, joiner, state.name_of(joiner)).await,
+        _ => Ok(()),
+    }
+}
+
+/// A joining node that was forgotten may only be restarting, and needs its certificate to join again.
+async fn spare_certificate(node: &NodeCore, joiner: NodeId, name: String) -> Result<(), Wait> {
+    let certificates = node.network().and_then(|network| network.certificates().cloned());
+    if certificates
+        .is_none_or(|certificates| certificates.are_self_issued() || certificates.current().is_none())
+    {
+        return Ok(());
+    }
+
+    let spared = metadata::change_here(node, move |metadata, at| {
+        let spared = revocation::spare_removed(metadata, joiner, &name, at);
+        spared.map_err(|refusal| AdministrationRefusal::new("bad-request", refusal.to_string()))
+    });
+    spared.await.map(drop).map_err(|refusal| refusal.detail)
 }
 
 /// The state after the commit of what is staged, if an operator's commit would be accepted, too.
@@ -122,6 +154,19 @@ async fn plan_and_commit(node: &Arc<NodeCore>, staged: ClusterState) -> Result<C
     staged.committed_with(&plan, node.id).map_err(|refusal| refusal.detail)
 }
 
+/// Why a node with an empty volume may not go on as the member that has its name.
+#[derive(Serialize, Deserialize)]
+enum NoSuccession {
+    MemberIsRunning,
+    NotYet(Wait),
+}
+
+impl From<Wait> for NoSuccession {
+    fn from(reason: Wait) -> Self {
+        Self::NotYet(reason)
+    }
+}
+
 /// Answers a node with an empty volume, whose name belongs to a member.
 pub async fn serve_succession(node: Arc<NodeCore>, body: &[u8], respond: Responder) {
     let Ok(name) = codec::decode::<String>(body) else { return };
@@ -129,13 +174,16 @@ pub async fn serve_succession(node: Arc<NodeCore>, body: &[u8], respond: Respond
     let _ = respond.reply(families::VERSION, |out| codec::encode_into(&answer, out));
 }
 
-async fn predecessor_named(node: &NodeCore, name: &str) -> Result<Predecessor, Wait> {
+async fn predecessor_named(node: &NodeCore, name: &str) -> Result<Predecessor, NoSuccession> {
     let automation = node.automation().ok_or_else(|| format!("{} lacks cluster.automatic", node.name))?;
     let state = node.ring.load().state().clone();
     let member = state.find_member(name).map_err(|refusal| refusal.detail)?;
 
     let policy = automation.policy(node);
     let observations = survey(node, automation).await;
+    if observations.contains_key(&member) {
+        return Err(NoSuccession::MemberIsRunning);
+    }
     Situation { me: node.id, state: &state, policy: &policy, observations: &observations }
         .check_succession(member)?;
 
@@ -155,18 +203,30 @@ pub(crate) async fn ask_for_succession(
 ) -> Result<(), Wait> {
     let name = &node.name;
     let ask = async {
+        // Two nodes were given one name. This one must not take the other's place when that restarts.
+        if automation.has_namesake.load(Ordering::Relaxed) {
+            return Err(NoSuccession::MemberIsRunning);
+        }
+
         let body = Bytes::from(codec::encode(name).map_err(|error| error.to_string())?);
         let call =
             network.call_address(address, families::SUCCESSION, families::VERSION, SUCCESSION_WITHIN, body);
         let (_, answer) = call.await.map_err(|error| error.to_string())?;
-        codec::decode::<Result<Predecessor, Wait>>(&answer.body).map_err(|error| error.to_string())?
+        codec::decode::<Result<Predecessor, NoSuccession>>(&answer.body).map_err(|error| error.to_string())?
     };
 
-    let predecessor = ask.await.map_err(|why| {
-        format!(
+    let predecessor = ask.await.map_err(|refusal| match refusal {
+        NoSuccession::MemberIsRunning => {
+            automation.has_namesake.store(true, Ordering::Relaxed);
+            format!(
+                "a member named {name} was running when this node asked to join. Give this node another name; \
+                 or, if it is to replace that member, stop the member and restart this node"
+            )
+        }
+        NoSuccession::NotYet(why) => format!(
             "this node has an empty volume, and waits to take the place of the member {name}: {why}. If that \
              member's volume exists, mount it; otherwise see docs/automation.md"
-        )
+        ),
     })?;
 
     let _ = automation.predecessor.set(predecessor);

@@ -304,7 +304,9 @@ async fn ask_all(
 
         if let Some(why) = why {
             logged.record(node, seed, &why, waits_too);
-            waits_for.push(why);
+            if !waits_for.contains(&why) {
+                waits_for.push(why);
+            }
         }
     }
 

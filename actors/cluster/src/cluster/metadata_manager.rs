@@ -167,7 +167,7 @@ impl MetadataManager {
             state.everybody().keys().filter(|node| is_gone(**node)).map(ToString::to_string).collect();
         self.metadata.forget_settings_of(|node| gone.iter().any(|gone| gone == node));
 
-        // A removed node that has the cluster's secret could sign a new certificate, so a revocation would gain nothing.
+        // A removed node that has the cluster's secret could sign a new certificate, so revoking gains nothing.
         let certificates = self.certificates.as_ref().filter(|certificates| !certificates.are_self_issued());
         let Some(own) = certificates.and_then(|certificates| certificates.current()) else { return };
         if self.node.metadata.is_confirmed() {

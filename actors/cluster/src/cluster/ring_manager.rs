@@ -319,8 +319,8 @@ impl RingManager {
             || self.node.generations.has_passed_on(&self.state)
             || !self.node.generations.with_inbound().is_empty()
             || self.node.entity_hooks().is_some_and(|hooks| hooks.replicas.has_replicas());
-        super::automation::note_status(&self.node, self.state.status(me));
-        if self.state.exit_when_empty(me, hinted) {
+        let must_stay = super::automation::delays_exit(&self.node, self.state.status(me));
+        if self.state.exit_when_empty(me, hinted || must_stay) {
             tracing::info!("this node has given away all it held, and leaves the cluster");
         }
 

@@ -1,5 +1,4 @@
-//! The settings and the status of automatic membership on this node. Core has the
-//! [rules](ringwork_core::internal::automation), and `cluster::automation` carries them out.
+//! The settings and the status of automatic membership on this node. `cluster::automation` acts on them.
 
 use crate::context::losses;
 use crate::context::node_core::NodeCore;
@@ -71,8 +70,11 @@ pub struct Automation {
     /// The nodes that have asked to join while this one was in no cluster, and when they last did.
     candidates: Mutex<BTreeMap<NodeId, Moment>>,
     is_formed: AtomicBool,
-    pub(crate) has_begun_to_leave: AtomicBool,
+    /// When this run of the node has seen that it leaves by plan. Its final state no longer shows that.
+    pub(crate) leaving_since: OnceLock<Moment>,
     pub(crate) predecessor: OnceLock<Predecessor>,
+    /// Whether this run of the node has been told that a running member has its name.
+    pub(crate) has_namesake: AtomicBool,
     /// The number of its actions.
     pub actions: Counter,
 }
@@ -90,8 +92,9 @@ impl Automation {
                 presence: Mutex::default(),
                 candidates: Mutex::default(),
                 is_formed: AtomicBool::new(false),
-                has_begun_to_leave: AtomicBool::new(false),
+                leaving_since: OnceLock::new(),
                 predecessor: OnceLock::new(),
+                has_namesake: AtomicBool::new(false),
                 actions: Counter::default(),
             })
         });
@@ -131,9 +134,9 @@ impl Automation {
         self.predecessor.get().copied()
     }
 
-    /// Whether this run of the node has handed over its data, as opposed to being removed by force.
+    /// Whether this run of the node hands over its data, or has done so. It is not ready then.
     pub fn has_begun_to_leave(&self) -> bool {
-        self.has_begun_to_leave.load(Ordering::Relaxed)
+        self.leaving_since.get().is_some()
     }
 
     pub(crate) fn is_excluded(&self, name: &str) -> bool {

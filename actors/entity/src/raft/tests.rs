@@ -110,6 +110,21 @@ fn all_may_lose_power() {
 }
 
 #[test]
+fn a_replica_counts_again_when_its_volume_is_back() {
+    for steps in [2, 6, 40] {
+        let mut group = working();
+        let original = std::mem::take(&mut group.members[2]);
+        group.reconnect(2);
+        group.pass(steps);
+
+        group.members[2] = original;
+        group.settle();
+        group.members[1].is_cut_off = true;
+        assert!(writes(&mut group, 0), "after {steps} steps on another volume");
+    }
+}
+
+#[test]
 fn a_lost_disk_makes_no_majority() {
     let mut group = working();
     group.members[2].is_cut_off = true;

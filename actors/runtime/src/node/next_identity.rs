@@ -68,6 +68,11 @@ pub(super) fn prepared(directory: &Path) -> Result<(), StartError> {
     sync(directory)
 }
 
+/// Whether an earlier node of this directory was removed from a cluster.
+pub(super) fn has_been_removed(directory: &Path) -> bool {
+    directory.join(KEPT_DIRECTORY).is_dir()
+}
+
 fn set_aside(directory: &Path, kept: &Path) -> Result<(), StartError> {
     fs::create_dir_all(kept).map_err(io_error(kept))?;
 

@@ -10,7 +10,7 @@ use super::dormant;
 use super::old_data::OldDataCheck;
 use super::salvage::Salvage;
 use super::wiring::Wiring;
-use super::{Node, NodeBuilder, certificate_care, displaced, healing, watchdog};
+use super::{Node, NodeBuilder, certificate_care, displaced, healing, next_identity, watchdog};
 use cluster::{
     look_for_cluster, open_network, start_cluster_state, start_gossip, start_handoff, wait_for_ring,
 };
@@ -133,7 +133,9 @@ impl NodeBuilder {
             }
         }
         if let Some(cluster) = options.cluster {
-            look_for_cluster(&core, &ring_manager, cluster.seeds, outside, moved);
+            let has_been_removed =
+                core.automation().and(directory.path.as_deref()).is_some_and(next_identity::has_been_removed);
+            look_for_cluster(&core, &ring_manager, cluster.seeds, outside, moved, has_been_removed);
         }
         start_jobs(&core);
         condition::serve(&core);

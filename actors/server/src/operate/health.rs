@@ -94,12 +94,14 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
     let is_revoked = state.security.certificates().is_some_and(|own| own.is_own_revoked());
     let is_blocked = state.core.has_blocked_worker();
     let is_draining = state.core.modules.draining.has_begun();
-    if state.is_ready() && !is_draining && !is_revoked && !is_blocked {
+    let is_leaving = state.core.automation().is_some_and(|automation| automation.has_begun_to_leave());
+    if state.is_ready() && !is_leaving && !is_draining && !is_revoked && !is_blocked {
         HttpResponse::Ok().json(Readiness { ready: true, why: None, seeds: None })
     } else {
         let why = match (state.core.is_stopping() || is_draining, state.core.is_outside()) {
             (true, _) => "stopping",
             (false, true) => "waiting to be taken into a cluster by one of its seeds",
+            _ if is_leaving => "leaving the cluster",
             _ if state.core.is_forming() => "waiting for cluster.expected_nodes to form the cluster",
             _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",
             _ if is_blocked => "a method blocks one of its workers; 'doctor' names it",

@@ -14,7 +14,7 @@ use ringwork_net::certificates::Certificates;
 use ringwork_net::secret::{BACKUP_TOKEN_FILE, MONITOR_TOKEN_FILE, SelfIssuing};
 use ringwork_platform::time::Clock;
 use ringwork_runtime::node::Node;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -44,6 +44,7 @@ pub(super) fn accounts_of_secret(settings: &Settings) -> Result<BTreeMap<String,
     let mut accounts = BTreeMap::new();
     let Some(secret) = secret(settings) else { return Ok(accounts) };
 
+    let mut tokens = BTreeSet::new();
     for (name, permission) in [(MONITOR_TOKEN_FILE, "admin.read"), (BACKUP_TOKEN_FILE, "admin.backup")] {
         let file = secret.secret.join(name);
         let text = match read_login(&file) {
@@ -60,6 +61,10 @@ pub(super) fn accounts_of_secret(settings: &Settings) -> Result<BTreeMap<String,
                 "{} must have a token of {least} to {most} ASCII characters, without spaces and colons",
                 file.display()
             ));
+        }
+
+        if tokens.replace(token.to_owned()).is_some() {
+            return Err(format!("{} must differ from {MONITOR_TOKEN_FILE}", file.display()));
         }
 
         let mut account = Account::default();

@@ -7,8 +7,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,id=@N
     cargo build --profile @PROFILE@ @CARGO_FLAGS@--bin @PROGRAM@ && cp target/@PROFILE@/@PROGRAM@ /@PROGRAM@
 
 FROM debian:bookworm-slim
-RUN useradd --system --uid 10001 --home-dir /var/lib/@NAME@ @NAME@ \
-    && install --directory --owner @NAME@ --mode 0700 /var/lib/@NAME@
+RUN useradd --system --uid 10001 --home-dir /var/lib/@NAME@ ringwork \
+    && install --directory --owner ringwork --mode 0700 /var/lib/@NAME@
 # The root certificates, for HTTPS to S3, to identity providers, and in effects.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /@PROGRAM@ /usr/local/bin/@PROGRAM@

@@ -293,7 +293,8 @@ fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, i
     let is_secured = |entries: &[Entry]| {
         entries.iter().any(|entry| entry.key == SECURITY_REQUIRED && entry.value == STANDARD.encode("true"))
     };
-    if is_whole && is_secured(metadata) && !is_secured(&cluster.metadata) {
+    // A node's own configuration can require it, too.
+    if is_whole && is_secured(metadata) && !is_secured(&cluster.metadata) && !cluster.is_secured {
         warn(
             "the backup is of a secured cluster. Its users are restored, but security.required is not set here",
         );

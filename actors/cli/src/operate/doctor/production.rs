@@ -13,6 +13,12 @@ impl Findings {
     pub(super) fn check_automation(&mut self, overview: &Overview) {
         let statuses =
             Vec::from_iter(overview.reports.values().filter_map(|report| report.automation.as_ref()));
+        if !statuses.is_empty() && !overview.reports.values().any(|report| report.ready) {
+            let advice = "a new cluster serves when its expected nodes are there. If this one has had data, check \
+                          that the nodes have their volumes; see docs/automation.md";
+            self.add("automation", true, "no member serves".to_owned(), advice);
+        }
+
         if statuses.iter().any(|status| status.is_paused) {
             let advice = "resume it with 'ringwork unset cluster.automatic'";
             return self.add("automation", false, "it is paused".to_owned(), advice);

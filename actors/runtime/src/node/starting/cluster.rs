@@ -184,6 +184,7 @@ pub(super) fn look_for_cluster(
     seeds: Vec<String>,
     outside: bool,
     moved: bool,
+    has_been_removed: bool,
 ) {
     let core = core.clone();
     let manager = ring_manager.clone();
@@ -192,8 +193,9 @@ pub(super) fn look_for_cluster(
     let own = core.address.get().cloned().unwrap_or_default();
     let search = Seeds { named: seeds.clone(), own };
     if outside {
-        // A member that comes back after losing its data must not create a cluster.
-        let founds = !core.generations.has_lost();
+        // A member that comes back after losing its data must not create a cluster. Nor must seeds that have all left
+        // theirs, and have started again.
+        let founds = !core.generations.has_lost() && !has_been_removed;
         spawner.on_control(move || {
             spawn(find_cluster(core, manager, search, founds));
         });

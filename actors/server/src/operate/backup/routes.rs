@@ -70,6 +70,9 @@ pub struct Contents {
     /// Whether the cluster has ever had to do with a link.
     #[serde(default)]
     pub is_linked: bool,
+    /// Whether requests need a login.
+    #[serde(default)]
+    pub is_secured: bool,
 }
 
 /// An entry that has not changed since it was restored.
@@ -212,6 +215,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
         now_ms: Some(core.clock.wall_ms()),
         notes_recoveries: true,
         is_linked: Directory::exists(&current),
+        is_secured: state.security.is_required(),
     })
 }
 

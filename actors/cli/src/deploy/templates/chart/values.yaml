@@ -12,6 +12,9 @@ expectedNodes: 3
 # After this time, such as 1h, a member that stays down is removed, and its copies are made again. It must be well
 # above the time in which Kubernetes moves a pod and its volume to another machine.
 removeAfter: forever
+# The hook that does this. Switch it off for tools that apply the output of `helm template`, such as Argo CD. They would
+# run it before the cluster exists. Run `@PROGRAM@ cluster keep` yourself then, before you lower `replicas`.
+resizeHook: true
 # How long `helm upgrade` waits for nodes to leave. Give helm a --timeout above it.
 leaveTimeout: 1h
 

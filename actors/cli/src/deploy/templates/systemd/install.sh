@@ -15,6 +15,7 @@ unset RINGWORK_LOGIN RINGWORK_LOGIN_FILE
 
 # put HOST FILE PATH MODE [GROUP]
 put() {
+  # shellcheck disable=SC2029 # the arguments are meant to be expanded here
   ssh "$1" "sudo install -D -m $4 -g ${5:-root} /dev/stdin $3.next && sudo mv $3.next $3" <"$2"
 }
 
@@ -24,18 +25,28 @@ start() {
   ssh -n "$1" "sudo systemctl daemon-reload && sudo systemctl enable $2 && sudo systemctl restart $2"
 }
 
+# A node that got another secret would be cut off from the others.
 for host in $hosts; do
-  ssh -n "$host" "id @NAME@ >/dev/null 2>&1 || sudo useradd --system --user-group --home-dir /var/lib/@NAME@ @NAME@"
+  if ! ssh "$host" "[ ! -e /etc/@NAME@/secret ] || sudo cmp -s - /etc/@NAME@/secret/authority.pem" <../secret/authority.pem; then
+    echo "$host has another secret, or cannot be reached. Put the cluster's secret into @OUT@/secret." >&2
+    exit 1
+  fi
+done
+
+for host in $hosts; do
+  # A node that runs is restarted only while the others can spare it.
+  if ssh -n "$host" "systemctl is-active --quiet @NAME@" && [ -z "${WITHOUT_WAITING:-}" ]; then
+    "$program" wait safe --timeout 1h
+  fi
+
+  # This fails if the name belongs to another account, which must not read the secret.
+  ssh -n "$host" "getent passwd @NAME@ | grep -q :/var/lib/@NAME@: ||
+    sudo useradd --system --user-group --home-dir /var/lib/@NAME@ @NAME@"
   put "$host" "$program" /usr/bin/@PROGRAM@ 755
   put "$host" "$host.toml" /etc/@NAME@/@NAME@.toml 644
   for file in authority.pem authority-key.pem monitor-token backup-token; do
     put "$host" "../secret/$file" "/etc/@NAME@/secret/$file" 640 @NAME@
   done
-
-  # A node that runs is restarted only while the others can spare it.
-  if ssh -n "$host" "systemctl is-active --quiet @NAME@" && [ -z "${WITHOUT_WAITING:-}" ]; then
-    "$program" wait safe --timeout 1h
-  fi
   start "$host" @NAME@
 done
 "$program" wait safe --timeout 1h

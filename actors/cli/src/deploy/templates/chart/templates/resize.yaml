@@ -1,14 +1,17 @@
 {{- $name := .Release.Name }}
-{{- /* Without access to the cluster, as in `helm template`, the hook is always there. It then may have nothing to do. */}}
+{{- /*
+An upgrade needs the hook only if the number changes. A rollback runs the hooks of the revision that it returns to, which
+cannot know the number of that time.
+*/}}
 {{- $present := dig "spec" "replicas" -1 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict) }}
-{{- if ne (int $present) (int .Values.replicas) }}
+{{- if .Values.resizeHook }}
 # Lets the nodes of the pods that are about to be removed hand over their data.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-resize
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: pre-rollback{{ if ne (int $present) (int .Values.replicas) }},pre-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0

@@ -1,8 +1,9 @@
 //! Each rule of the automation, on a cluster whose nodes are named n1, n2, … in the order of their ids.
 
 use super::*;
-use crate::cluster::membership::{Joiner, Member, Report};
-use crate::ids::ClusterId;
+use ringwork_core::cluster::membership::{Joiner, Member, Report};
+use ringwork_core::ids::{Boot, ClusterId};
+use ringwork_core::internal::automation::Presence;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -146,6 +147,31 @@ fn one_member_acts_and_takes_one_step_at_a_time() {
     cluster.take_next_step(1);
     cluster.join(5);
     assert_waits(cluster.decide(1), "still moving");
+}
+
+#[test]
+fn a_joiner_that_keeps_crashing_holds_up_nobody() {
+    let mut cluster = Cluster::of(4);
+    let has_just_started = |own: &mut Observation| own.up_for[4].1 = Duration::ZERO;
+    cluster.join(5);
+    cluster.policy.excluded = ["n4".to_owned()].into();
+    assert_eq!(cluster.decide_with(1, 1, has_just_started), Ok(Some(Step::Leave(vec![id(4)]))));
+
+    cluster.join(6);
+    assert_eq!(cluster.decide_with(1, 1, has_just_started), Ok(Some(Step::Admit(vec![id(6)]))));
+}
+
+#[test]
+fn a_replacement_that_dies_before_it_has_its_data_is_removed_too() {
+    let mut cluster = Cluster::of(5);
+    cluster.down_for = vec![(id(5), HOUR)];
+    cluster.join(8);
+    cluster.take_next_step(1);
+
+    cluster.down_for = vec![(id(4), HOUR)];
+    assert_waits(cluster.decide(1), "still being made");
+    cluster.down_for = vec![(id(8), HOUR)];
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove { lost: id(8), replacement: None })));
 }
 
 #[test]
