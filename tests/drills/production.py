@@ -110,6 +110,7 @@ class Load:
         self.unknown: collections.Counter[str] = collections.Counter()
         self.messages: dict[str, set[str]] = collections.defaultdict(set)
         self.failures: list[str] = []
+        self.begun_at: dict[int, float] = {}
         self.lock = threading.Lock()
         self.is_over = False
         self.threads = [threading.Thread(target=self.run, daemon=True) for _ in range(CLIENTS)]
@@ -120,6 +121,7 @@ class Load:
         connections: dict[str, Connection] = {}
         while not self.is_over:
             time.sleep(PAUSE_SECONDS)
+            self.begun_at[threading.get_ident()] = time.monotonic()
             if not (endpoints := self.endpoints()):
                 self.failures.append("the service has no endpoint")
                 continue
@@ -137,6 +139,14 @@ class Load:
                     (self.deposits if answer.ok else self.unknown)[key] += 1
                 elif answer.ok:
                     self.messages[key].add(answer.json()["id"])
+
+    def take_failures(self) -> list[str]:
+        """Waits for the calls under way first. One that went to a killed pod fails only at its timeout."""
+        after = time.monotonic() + PROXY_LAG_SECONDS
+        wait_until("the calls under way have ended", lambda: min(self.begun_at.values()) > after, STEP_SECONDS, 0.2)
+        with self.lock:
+            failures, self.failures = self.failures, []
+        return failures
 
     def check_writes(self) -> int:
         """Returns the number of acknowledged writes, which must all be there."""
@@ -193,7 +203,7 @@ class KubernetesDrill:
         self.wait_for_pods(members)
         self.project.check_copies(self.pod(1).container, members)
 
-        failures, self.load.failures = self.load.failures, []
+        failures = self.load.take_failures()
         require(not (is_planned and failures), f"{what}: {len(failures)} calls have failed, such as {failures[:5]}")
         writes = self.load.check_writes()
         print(f"{what}: {time.monotonic() - begun:.0f} s, {len(failures)} calls failed, all {writes} writes are there", flush=True)

@@ -133,7 +133,7 @@ impl Jobs {
     }
 
     pub(super) fn note_request(&mut self) {
-        self.credit = CREDIT_MAX.min(self.credit + CREDIT_OF_A_REQUEST);
+        self.credit = knobs::bound("credit for jobs", CREDIT_MAX).min(self.credit + CREDIT_OF_A_REQUEST);
     }
 
     pub(super) fn take_has_more(&mut self) -> bool {

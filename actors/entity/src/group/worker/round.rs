@@ -9,6 +9,7 @@ use crate::raft::message::{Body, Entry, Fitness, Message, Record};
 use crate::store::disk::{GroupId, Table, rows_id};
 use crate::store::rows::COMPARISON;
 use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::knobs;
 use ringwork_core::module::store::Write;
 use ringwork_core::wire::{WireError, codec};
 use ringwork_net::{Channel, families};
@@ -104,7 +105,7 @@ impl GroupWorker {
     pub(super) fn may_begin_round(&self) -> bool {
         let may_pass = |oldest: &Syncing| {
             self.round_input.is_pipelined
-                && self.syncing.len() < UNSYNCED_ROUNDS_MAX
+                && self.syncing.len() < knobs::bound("unsynced rounds", UNSYNCED_ROUNDS_MAX)
                 && self.round_input.now < oldest.since + UNSYNCED_FOR_MAX
         };
         self.storing.is_none() && self.syncing.front().is_none_or(may_pass)
