@@ -228,7 +228,8 @@ mod tests {
                 assert!(!text.contains("8087"), "{path}");
             }
 
-            let archives = files.iter().filter(|file| file.text.contains("--follow")).count();
+            let services = files.iter().filter(|file| !file.path.ends_with("alerts.yml"));
+            let archives = services.filter(|file| file.text.contains("--follow")).count();
             assert_eq!(archives, if has_entities { 3 } else { 0 });
         }
     }
