@@ -310,8 +310,10 @@ impl Orchestrator {
             self.start(self.spare());
         }
 
+        self.history.begin_isolation(machine);
         for _ in 0..4 {
             let is_killed = self.history.below(2) == 0;
+            self.history.note(&format!("n{machine} is {}", if is_killed { "killed" } else { "cut off" }));
             if is_killed {
                 self.kill(machine).await
             } else {
@@ -328,6 +330,9 @@ impl Orchestrator {
             self.history.pause_up_to(4000).await;
         }
         self.assert_nothing_given_up(&members, &[]);
+
+        self.wait_for_members(&self.running()).await;
+        self.history.end_isolation();
     }
 
     async fn lose_the_claimant(&self) {

@@ -32,6 +32,9 @@ pub(crate) struct History {
     requests: tokio::sync::RwLock<()>,
     /// The load does not ask these nodes.
     avoided: RefCell<Vec<u16>>,
+    /// A node that may be cut off, and the writes that it has acknowledged. With a sloppy quorum it stores all their
+    /// copies itself, so the others can read them only after the handoff.
+    isolated: RefCell<Option<(u16, Vec<Record>)>>,
 }
 
 impl History {
@@ -47,6 +50,7 @@ impl History {
             acknowledged,
             requests,
             avoided,
+            isolated: RefCell::default(),
         }
     }
 
@@ -130,8 +134,22 @@ impl History {
         let record = self
             .at(node, async |client| timeout(REQUEST_WITHIN, client.write(&record)).await?.map(|()| record))
             .await?;
-        self.acknowledged.borrow_mut().push(record);
+        match &mut *self.isolated.borrow_mut() {
+            Some((isolated, records)) if *isolated == node && kind != Kind::Entity => records.push(record),
+            _ => self.acknowledged.borrow_mut().push(record),
+        }
         Ok(())
+    }
+
+    /// The writes of this node need not be visible until [`Self::end_isolation`].
+    pub(crate) fn begin_isolation(&self, node: u16) {
+        self.isolated.replace(Some((node, Vec::new())));
+    }
+
+    pub(crate) fn end_isolation(&self) {
+        self.acknowledged
+            .borrow_mut()
+            .extend(self.isolated.take().into_iter().flat_map(|(_, records)| records));
     }
 
     async fn has(&self, node: u16, record: &Record) -> Result<bool, String> {
