@@ -236,12 +236,13 @@ impl Workspace {
         match self {
             Self::None => None,
             Self::Around(root) => Some(format!(
-                "The project is no member of the workspace in {}, so its Cargo.toml ends with a [workspace] of its own.",
+                "The project is no member of the workspace in {}, so its Cargo.toml ends with a [workspace] of its \
+                 own.",
                 root.display()
             )),
             Self::Joined(root) => Some(format!(
-                "The project is a member of the workspace in {}. Cargo ignores its Cargo.lock and its profiles: move the \
-                 profiles to the workspace's Cargo.toml. It has no copy of ringwork; see docs/deploy.md.",
+                "The project is a member of the workspace in {}. Cargo ignores its Cargo.lock and its profiles: move \
+                 the profiles to the workspace's Cargo.toml. It has no copy of ringwork; see docs/deploy.md.",
                 root.display()
             )),
         }

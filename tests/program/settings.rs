@@ -84,6 +84,12 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
         "kv.pb_enabled",
         "kv.pb_address",
         "search.duplicate_ids",
+        "cluster.automatic",
+        "cluster.expected_nodes",
+        "cluster.remove_after",
+        "security.secret",
+        "security.host_names",
+        "security.certificate_lifetime",
     ]
     .into_iter()
     .chain(keys().map(|key| key.name).filter(|name| name.contains("visitors")))

@@ -136,7 +136,7 @@ pub fn spare_own(metadata: &mut Metadata, state: &ClusterState, me: NodeId, own:
     }
 }
 
-/// Notes that the removal of this node revokes nothing. As the earliest one, that note overrides those of other members.
+/// Notes that the removal of this node revokes nothing. As the earliest, that note overrides those of other members.
 #[doc(hidden)]
 pub fn spare_removed(metadata: &mut Metadata, node: NodeId, name: &str, at: At) -> Result<(), EntryRefusal> {
     let note = Revocation { holder: format!("node {name}"), serial: None, issued_before: None };

@@ -41,7 +41,7 @@ impl SelfIssuing {
         issued.map_err(|error| wrong(directory, error))
     }
 
-    /// Whether a certificate with this end is to be replaced. It also is if the clock has been set back beyond its start.
+    /// Whether a certificate with this end is to be replaced. It also is if the clock was set back beyond its start.
     pub(super) fn is_due(&self, expires: Duration) -> bool {
         let left = expires.saturating_sub(now(&self.clock));
         left <= self.lifetime - self.lifetime / RENEWALS_PER_LIFETIME
@@ -60,11 +60,14 @@ fn authority_in(directory: &Path) -> Result<Authority, CertificateError> {
         .map_err(|error| wrong(directory, error))
 }
 
-/// Whether a directory has a secret that this user may read. The authority of a company names no cluster, so it is none.
+/// Whether a directory has a secret that this user may read. The authority of a company names no cluster, so it is
+/// none. Nor is the directory of `cert create`, which users name to trust its authority, and then log in as themselves.
 pub(super) fn is_in(directory: &Path) -> bool {
     let names_cluster =
         || read(&directory.join(AUTHORITY_FILE)).is_ok_and(|text| Holder::of_pem(&text).is_ok());
-    std::fs::File::open(directory.join(AUTHORITY_KEY_FILE)).is_ok() && names_cluster()
+    let has_key = std::fs::File::open(directory.join(AUTHORITY_KEY_FILE)).is_ok();
+
+    has_key && !directory.join(OPERATOR).exists() && names_cluster()
 }
 
 /// An operator's certificate for one process. It lasts as long as an authority, because the process may be a service.
@@ -101,6 +104,16 @@ mod tests {
             std::fs::write(directory.join("next"), text).unwrap();
             std::fs::rename(directory.join("next"), directory.join(name)).unwrap();
         }
+    }
+
+    #[test]
+    fn the_directory_of_distributed_certificates_is_no_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        write_secret(directory.path(), "east");
+        assert!(is_in(directory.path()));
+
+        std::fs::create_dir(directory.path().join(OPERATOR)).unwrap();
+        assert!(!is_in(directory.path()));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! What the automation decides on, and the changes of the membership that it makes. The rules that choose among them are
-//! in `ringwork_cluster`.
+//! What the automation decides on, and the changes of the membership that it makes. The rules that choose among them
+//! are in `ringwork_cluster`.
 
 use super::change::ChangeRefusal;
 use super::member::Status;
