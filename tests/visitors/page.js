@@ -85,6 +85,8 @@ for (const [how, url] of [["directly", nodes[0].url], ["through nginx", `http://
     assert.deepEqual(["0", "1"].map((number) => stored.filter((text) => text.startsWith(number))), said);
     await until("a token is renewed", () => provider.renewals > 0);
 
+    // A refresh token is valid once. A reload during a renewal would lose the next one, and so end the login.
+    await ann.waitForFunction((old) => sessionStorage.token !== old, await ann.evaluate("sessionStorage.token"));
     await ann.reload();
     await until("the last page is shown", async () => (await lines(ann)).length === 100);
     await checkAccessibility(ann);
