@@ -94,7 +94,7 @@ struct Order {
     stage: Stage,
 }
 
-#[ringwork::entity("orders")]
+#[ringwork::entity("orders", history = 20)]
 impl Order {
     /// Places the order, and starts the workflow that fulfils it.
     #[route(allow = visitors)]
@@ -251,7 +251,10 @@ async fn ask(flow: &Flow<Order>, action: &str, id: CallId) -> Result<bool, Strin
     };
 
     let body = serde_json::json!({ "id": id, "order": flow.key() });
-    let request = flow.shared::<HttpClient>().post(format!("{url}/{action}"));
+    let mut request = flow.shared::<HttpClient>().post(format!("{url}/{action}"));
+    if let Some(parent) = traceparent() {
+        request = request.insert_header(("traceparent", parent));
+    }
     let response = request.send_json(&body).await.map_err(|error| error.to_string())?;
 
     match response.status().as_u16() {

@@ -9,7 +9,7 @@ umask 022
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 if [ -z "$program" ]; then
-  cargo build --profile dist --locked --features s3 --bin ringwork
+  cargo build --profile dist --locked --features s3,otel --bin ringwork
   program="$target/dist/ringwork"
 fi
 name="ringwork-$("$program" --version | cut -d ' ' -f 2)-$(uname -m)-$(uname -s | tr '[:upper:]' '[:lower:]')"

@@ -8,9 +8,10 @@ if [ $# -eq 0 ]; then
   RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver"
   export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 
-  # The gate has checked the crates with `s3`. `interface.py --record` also documents releases that lack that feature.
+  # The gate has checked the crates with `s3` and `otel`. `interface.py --record` also documents releases that lack them.
   features=ringwork/simulation
   ! grep -q '^s3 = ' Cargo.toml || features+=,ringwork/s3
+  ! grep -q '^otel = ' Cargo.toml || features+=,ringwork/otel
 
   # The cfg keeps cargo from taking the result of a plain `cargo doc` for this one.
   RUSTDOC="$(realpath "$0")" RUSTDOCFLAGS="-D warnings --cfg with_json" \

@@ -2,6 +2,7 @@
 //! etcd logins. They run at the same time, and are loaded in turn.
 
 mod archive;
+mod call_counts;
 mod client;
 mod collections;
 pub mod costs;

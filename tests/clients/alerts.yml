@@ -247,3 +247,28 @@ tests:
       - expr: *firing
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkVisitorKeysFail", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_calls_total{job="well", module="orders", kind="method", name="pay", outcome="ok"}', values: 0+100x600}
+      - {series: 'ringwork_calls_total{job="well", module="orders", kind="method", name="pay", outcome="declined"}', values: 0+100x600}
+      - {series: 'ringwork_calls_total{job="well", module="orders", kind="method", name="pay", outcome="failed"}', values: 0+2x600}
+      - {series: 'ringwork_calls_total{job="ill", module="orders", kind="step", name="fulfil/ship", outcome="ok"}', values: 0+100x600}
+      - {series: 'ringwork_calls_total{job="ill", module="orders", kind="step", name="fulfil/ship", outcome="failed"}', values: 0+10x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkCallsFail", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_call_run_seconds_bucket{job="well", module="orders", kind="step", name="fulfil/ship", le="1"}', values: 0x600}
+      - {series: 'ringwork_call_run_seconds_bucket{job="well", module="orders", kind="step", name="fulfil/ship", le="2.5"}', values: 0+100x600}
+      - {series: 'ringwork_call_run_seconds_bucket{job="well", module="orders", kind="step", name="fulfil/ship", le="+Inf"}', values: 0+100x600}
+      - {series: 'ringwork_call_run_seconds_bucket{job="ill", module="orders", kind="method", name="pay", le="1"}', values: 0+90x600}
+      - {series: 'ringwork_call_run_seconds_bucket{job="ill", module="orders", kind="method", name="pay", le="2.5"}', values: 0+100x600}
+      - {series: 'ringwork_call_run_seconds_bucket{job="ill", module="orders", kind="method", name="pay", le="+Inf"}', values: 0+100x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkMethodSlow", job="ill"}', value: 1}]

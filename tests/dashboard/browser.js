@@ -7,6 +7,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { after, test } from "node:test";
+import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 const HOSTILE = '<img src=x onerror="window.ran=1"><script>window.ran=1</script>';
@@ -269,6 +270,58 @@ test("a stuck run is shown and cancelled", async (context) => {
   await runs.getByText("first", { exact: true }).waitFor();
   await runs.getByRole("button", { name: "Cancel" }).click();
   await runs.getByText("cancelled").waitFor();
+  assert.equal(await page.evaluate("window.ran"), undefined);
+});
+
+async function checkAccessibility(page) {
+  await page.evaluate(axe.source);
+  for (const [colorScheme, width] of [["dark", 360], ["light", 1200]]) {
+    await Promise.all([page.emulateMedia({ colorScheme }), page.setViewportSize({ width, height: 800 })]);
+    const { violations } = await page.evaluate("axe.run()");
+    assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`), []);
+  }
+}
+
+test("methods are called and measured, and a key shows its history", async (context) => {
+  process.env.LEDGER_VERSION = "parcel";
+  const node = await startProgram(process.env.LEDGER, "p1");
+  const page = await open(node, context);
+  const form = page.locator("#entities-call");
+  const call = async (route, key, json) => {
+    await form.getByLabel("Route").selectOption(route);
+    await form.getByLabel("Key", { exact: true }).fill(key);
+    await form.getByLabel("Arguments as JSON").fill(json);
+    await form.getByRole("button", { name: "Call" }).click();
+  };
+
+  await view(page, "Entities");
+  await call("parcels stamp", HOSTILE, '{"count": 9007199254740993}');
+  await page.locator("#entities-reply").getByText("9007199254740993").waitFor();
+  await call("parcels label", HOSTILE, JSON.stringify({ prefix: HOSTILE, sizes: [1, 2] }));
+  await page.locator("#entities-reply").getByText("</script> [1, 2] 9007199254740993").waitFor();
+  for (const [key, json, error] of [["a", '{"count": 0}', "no stamps"], ["a", "{", "no JSON object"], ["..", "{}", "cannot call"]]) {
+    await call("parcels stamp", key, json);
+    await page.locator("#entities-call-error").getByText(error).waitFor();
+  }
+  await call("parcels post", HOSTILE, JSON.stringify({ name: HOSTILE, is_lost: true }));
+  await page.locator("#entities-reply").getByText("null").waitFor();
+
+  await view(page, "Methods");
+  await page.locator("#activity-methods tbody tr:first-child", { hasText: "deliver/drive" }).locator(".bad").waitFor();
+  await page.locator("#activity-keys").getByRole("button", { name: HOSTILE }).waitFor();
+  await checkAccessibility(page);
+  node.run("entities", "call", "parcels", HOSTILE, "sign");
+  await page.locator("#activity-keys").getByRole("button", { name: HOSTILE }).click();
+  const history = page.locator("#entities-history");
+  await history.locator("tr", { hasText: "drive/1" }).getByText("<b>lost</b>").waitFor();
+  await history.getByRole("cell", { name: "post" }).waitFor();
+  await checkAccessibility(page);
+
+  await page.locator("#entities-search select").selectOption("parcels");
+  await page.locator("#entities-ended").getByLabel("Outcome").selectOption("step-failed");
+  await page.getByRole("button", { name: "Ended runs" }).click();
+  await page.locator("#entities-runs").getByRole("button", { name: HOSTILE }).waitFor();
+  await checkAccessibility(page);
   assert.equal(await page.evaluate("window.ran"), undefined);
 });
 

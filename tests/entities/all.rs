@@ -12,7 +12,9 @@ mod club;
 mod club_scripts;
 mod collections;
 mod deploys;
+mod history;
 mod jobs;
+mod logs;
 mod migrations;
 mod nodes;
 mod probe;
@@ -45,6 +47,7 @@ mod guides {
     mod collections;
     mod entities;
     mod new_version;
+    mod observability;
     mod quarantine;
     mod timers;
     mod visitors;

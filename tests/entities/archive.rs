@@ -195,11 +195,16 @@ fn damage_costs_only_what_follows() {
     source.deposit("ann", 1);
     source.next_second();
 
-    let head: Value =
-        serde_json::from_slice(&std::fs::read(format!("{path}/archive/head.json")).unwrap()).unwrap();
-    let next = head["archive"]["span"]["next_segment"].as_u64().unwrap();
+    let next_segment_in = |file: &str| {
+        let head = std::fs::read(format!("{path}/archive/{file}")).unwrap();
+        serde_json::from_slice::<Value>(&head).unwrap()["archive"]["span"]["next_segment"].as_u64().unwrap()
+    };
+    let next = next_segment_in("head.json");
     source.deposit("ann", 2);
     source.next_second();
+
+    // The copy is written after the head. If the service were killed in between, the copy would not name the segment.
+    wait_until("the copy of the head has the segment", || next_segment_in("head-copy.json") > next);
     drop(service);
     for file in [format!("000000/{next:09}.lz4"), "head.json".to_owned()] {
         std::fs::write(format!("{path}/archive/{file}"), "").unwrap();

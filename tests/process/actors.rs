@@ -56,6 +56,10 @@ fn keeps_messages(mut cluster: Cluster, changes: impl FnOnce(&mut Cluster)) {
         assert_eq!(distinct.len(), shown.len(), "n{} has a message twice", node + 1);
         assert_eq!(&acknowledged - &distinct, BTreeSet::new(), "lost at n{}", node + 1);
     }
+
+    let methods = cluster.ask(0, "GET", "/admin/methods", "").json();
+    let is_counted = |it: &serde_json::Value| it["name"] == "show" && it["total"].as_u64() >= Some(USERS);
+    assert!(methods["methods"].as_array().unwrap().iter().any(is_counted), "{methods}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ pub mod certificate;
 pub mod cluster;
 pub(crate) mod compact;
 pub(crate) mod doctor;
+pub mod entities;
 pub mod handoff;
 pub(crate) mod keep;
 pub(crate) mod loss;

@@ -127,12 +127,13 @@ fn failed(text: impl Into<String>) -> CliError {
 }
 
 /// Runs a node with `modules` until it is asked to stop.
-pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), CliError> {
+pub async fn run(arguments: &StartArguments, mut modules: Modules) -> Result<(), CliError> {
     let sources = arguments.settings.sources()?;
     let settings = Settings::load(&sources).map_err(|e| failed(e.to_string()))?.settings;
     let Signals { mut stop, mut reopen } =
         Signals::install().map_err(|e| failed(format!("cannot install signal handlers: {e}")))?;
-    let (log, log_level) = Log::start(&settings.log).map_err(|e| failed(e.to_string()))?;
+    let (log, log_level) =
+        Log::start_with(&settings.log, modules.take_log_layers()).map_err(|e| failed(e.to_string()))?;
     log.log_panics();
     engine_log::listen();
     let reopens = async {

@@ -28,6 +28,7 @@ fn message_of(method: &Method) -> Ident {
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let Entity { name, present_name, state, has_events_route, version, methods, indexes, errors, .. } =
         entity;
+    let kept_calls = entity.kept_calls;
     let ringwork = our_crate();
     let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
     let messages = methods.iter().map(|method| message(entity, method));
@@ -69,6 +70,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                 const NAME: &'static str = #name;
                 const PRESENT_NAME: &'static str = #present_name;
                 const VERSION: u32 = #version;
+                const KEPT_CALLS: u32 = #kept_calls;
                 type State = #state;
                 type Client<__T: __ringwork::Target> = __Client<__T>;
 

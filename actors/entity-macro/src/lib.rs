@@ -24,6 +24,7 @@ use quote::quote;
 /// - `#[workflow]` on `async fn name(flow: &Flow<Self>, …)` makes a process that survives crashes and deploys.
 /// - `#[index]` on `fn name(&self) -> Term` lets queries find a key by that term. It can have a `#[route]`, too.
 ///   `#[index(version = 2)]` builds it again after its code has changed.
+/// - `#[entity("accounts", history = 100)]` keeps when and by whom the last 100 writes of each key were made.
 /// - `#[serde(default)]` lets callers leave an argument out.
 /// - `#[entity("accounts", version = 2)]` drops the stored fields that the struct no longer has.
 ///   `#[convert(from = 1)]` on a function `fn(OldState) -> Self` converts the states of that version and earlier ones.

@@ -18,6 +18,8 @@ use syn::{
 /// The routes of a node and of its built-in modules begin with these.
 const TAKEN: &str = "admin buckets chat entities health kv mapred metrics ping riak search solr stats types";
 const NAME_BYTES_MAX: usize = 32;
+/// A deletion removes all calls of its key at once.
+const KEPT_CALLS_MAX: u32 = 1000;
 
 pub(crate) struct Entity {
     /// The name under which it is stored, and that which it has now.
@@ -29,6 +31,8 @@ pub(crate) struct Entity {
     pub(crate) event: Option<Type>,
     pub(crate) events_guard: Option<Ident>,
     pub(crate) version: u32,
+    /// From `history = …`.
+    pub(crate) kept_calls: u32,
     /// The functions that convert a state, by the last version that they take.
     pub(crate) conversions: BTreeMap<u32, Ident>,
     pub(crate) element_conversions: Vec<ElementConversion>,
@@ -102,6 +106,14 @@ pub(crate) fn version(input: ParseStream) -> Result<u32> {
     require(version > 0, &literal, "versions begin with 1").map(|()| version)
 }
 
+fn kept_calls(input: ParseStream) -> Result<u32> {
+    let advice = format!("write how many calls a key keeps, up to {KEPT_CALLS_MAX}: `history = 100`");
+    let literal = input.parse::<Token![=]>().and_then(|_| input.parse::<LitInt>());
+    let literal = literal.map_err(|error| Error::new(error.span(), &advice))?;
+    let count = literal.base10_parse().ok().filter(|count| *count <= KEPT_CALLS_MAX);
+    count.ok_or_else(|| Error::new(literal.span(), advice))
+}
+
 /// That of `#[name]`, or of `#[name(version = 2)]`.
 pub(crate) fn version_in(attribute: &Attribute, name: &str) -> Result<u32> {
     let version = match attribute.meta {
@@ -129,6 +141,7 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         event: None,
         events_guard: None,
         version: 1,
+        kept_calls: 0,
         conversions,
         methods,
         indexes,
@@ -137,11 +150,13 @@ fn options(input: ParseStream, state: &Type) -> Result<Entity> {
         errors,
     };
 
-    let advice = "only `events`, `version = 2` and `formerly = \"name\"` may follow the name";
+    let advice =
+        "only `events`, `history = 100`, `version = 2` and `formerly = \"name\"` may follow the name";
     while input.parse::<Option<Token![,]>>().is_ok() && !input.is_empty() {
         let option: Ident = input.parse().map_err(|error| Error::new(error.span(), advice))?;
         match option.to_string().as_str() {
             "events" => visitors::parse_events(input, &mut entity)?,
+            "history" => entity.kept_calls = kept_calls(input)?,
             "version" => entity.version = version(input)?,
             "formerly" => {
                 entity.name = entity_name(&input.parse::<Token![=]>().and_then(|_| input.parse())?)?

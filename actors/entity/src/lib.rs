@@ -52,6 +52,6 @@ pub mod entities {
     pub use ringwork_node::modules::Visitor;
     #[doc(no_inline)]
     pub use ringwork_node::prelude::{
-        CallId, Effect, HttpClient, LoggedIn, Modules, Problem, http_client, web,
+        CallId, Effect, HttpClient, LoggedIn, Modules, Problem, http_client, traceparent, web,
     };
 }

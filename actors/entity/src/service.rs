@@ -1,12 +1,13 @@
 //! Entities as part of a program: routes, commands and registration.
 //!
-//! Each module imports only from those before it: [`admin`], [`runs`], [`migrations`], [`archive`], [`parts`],
-//! [`push`], [`routes`], [`catalog`], [`typescript`], [`socket`], [`commands`], [`registration`].
+//! Each module imports only from those before it: [`admin`], [`runs`], [`history`], [`migrations`], [`archive`],
+//! [`parts`], [`push`], [`routes`], [`catalog`], [`typescript`], [`socket`], [`commands`], [`registration`].
 
 pub(crate) mod admin;
 pub(crate) mod archive;
 pub(crate) mod catalog;
 pub(crate) mod commands;
+pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod parts;
 pub(crate) mod push;

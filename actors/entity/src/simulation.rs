@@ -117,6 +117,16 @@ impl<E: Entity> Client<E> {
             .collect())
     }
 
+    /// The history of a key, as `entities history --json` prints it.
+    #[doc(hidden)]
+    pub async fn history(&self, key: &str) -> Result<serde_json::Value, EntityError> {
+        let (caller, address) = (&self.entities.caller, Address::new(E::NAME, key.as_bytes())?);
+        let group = caller.layout().await?.group_of(&address);
+        let history: ringwork_server::operate::runs::KeyHistory =
+            caller.read(group, Read::History(address)).await?;
+        Ok(serde_json::json!(history))
+    }
+
     /// The names of the leader of a key and of its other voters.
     #[doc(hidden)]
     pub async fn voters(&self, key: &str) -> Option<Vec<String>> {

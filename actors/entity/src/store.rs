@@ -5,6 +5,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod disk;
+pub(crate) mod history;
 pub(crate) mod indexes;
 pub(crate) mod item;
 pub(crate) mod jobs;

@@ -7,6 +7,7 @@
 
 pub mod access;
 mod admission;
+pub mod arguments;
 pub mod audit;
 #[doc(hidden)]
 pub mod batch;
@@ -29,9 +30,11 @@ pub mod overlap;
 #[doc(hidden)]
 pub mod plain;
 pub mod problem;
+pub mod request_span;
 pub mod session;
 pub mod spare;
 pub mod traffic;
+pub mod typescript;
 mod unread;
 #[doc(hidden)]
 pub mod websocket;

@@ -56,7 +56,7 @@ pub const RELAY: u16 = 19;
 /// way. Releases that do not know it drop it.
 pub const PROGRESS: u16 = 20;
 
-/// As [`VNODE`], after the id of a request that is traced. Only sent to nodes that have announced support for it.
+/// As [`VNODE`], after the id of a client's request. Only sent to nodes that have announced support for it.
 pub const TRACED_VNODE: u16 = 21;
 
 /// Raft messages and calls of entities: the crate `ringwork-entity`. Request connection. Other programs drop it.
@@ -73,6 +73,10 @@ pub const EXPECTED: u16 = 24;
 /// guests. Releases that do not know it drop it.
 #[doc(hidden)]
 pub const SUCCESSION: u16 = 25;
+/// As [`VNODE`], after the cause of a request whose trace is sampled. Only sent to nodes that have announced support
+/// for it.
+#[doc(hidden)]
+pub const SAMPLED_VNODE: u16 = 26;
 
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;

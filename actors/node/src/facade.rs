@@ -13,6 +13,8 @@ pub mod prelude {
         Wire,
     };
     #[doc(inline)]
+    pub use ringwork_platform::trace::traceparent;
+    #[doc(inline)]
     pub use ringwork_server::command::outgoing::{HttpClient, http_client};
     #[doc(no_inline)]
     pub use {

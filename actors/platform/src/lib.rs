@@ -3,10 +3,14 @@
 //!
 //! This crate is internal: any release may change it. `ringwork-runtime` has the paths that earlier releases promised.
 
+#[doc(hidden)]
+pub mod activity;
 pub mod background;
 pub mod delayed_warning;
 pub mod files;
 pub mod locks;
+#[doc(hidden)]
+pub mod log_context;
 #[doc(hidden)]
 pub mod marks;
 #[doc(hidden)]
@@ -17,10 +21,10 @@ pub mod post;
 #[doc(hidden)]
 pub mod process;
 pub mod randomness;
+pub mod spans;
 pub mod spawner;
 pub mod telemetry;
 pub mod ticker;
 pub mod time;
-#[doc(hidden)]
 pub mod trace;
 pub mod yielding;

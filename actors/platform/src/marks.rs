@@ -97,6 +97,8 @@ impl Slot {
 #[must_use]
 pub struct Mark {
     is_outermost: bool,
+    /// For a program that has its own subscriber or layers.
+    _span: Option<Box<tracing::span::EnteredSpan>>,
     stays_on_thread: PhantomData<*const ()>,
 }
 
@@ -119,7 +121,8 @@ impl Mark {
         if IS_ASLEEP.load(SeqCst) && IS_ASLEEP.swap(false, SeqCst) {
             WATCHDOG.get().inspect(|watchdog| watchdog.unpark());
         }
-        Self { is_outermost, stays_on_thread: PhantomData }
+        let _span = if is_outermost { crate::log_context::enter_call() } else { None };
+        Self { is_outermost, _span, stays_on_thread: PhantomData }
     }
 
     /// Ends the mark, and returns its call, which another thread goes on with.
@@ -144,6 +147,11 @@ impl Drop for Mark {
             let _ = SLOT.try_with(|OwnSlot(slot)| slot.steps.store(slot.steps.load(Relaxed) + 1, Relaxed));
         }
     }
+}
+
+/// The call that this thread runs.
+pub(crate) fn current() -> Option<NamedCall> {
+    SLOT.try_with(|OwnSlot(slot)| (slot.steps() % 2 == 1).then(|| locked(&slot.call).0.clone())).ok()?
 }
 
 /// Lets the calling thread sleep until any thread sets a mark. Only one thread may call it.

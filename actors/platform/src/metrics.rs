@@ -1,7 +1,7 @@
 //! Collects the values for one request for metrics. The `prometheus` crate writes them.
 
 use prometheus::TextEncoder;
-use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
 /// Metrics with their present values.
 #[derive(Default)]
@@ -26,6 +26,11 @@ impl Metrics {
     /// Adds a metric that rises and falls. It is named `ringwork_NAME`.
     pub fn gauge(&mut self, name: &str, help: &str) -> Series<'_> {
         self.add(format!("ringwork_{name}"), help, MetricType::GAUGE)
+    }
+
+    /// Adds a histogram. It is named `ringwork_NAME`, and gets its values from [`Series::with_buckets`].
+    pub fn histogram(&mut self, name: &str, help: &str) -> Series<'_> {
+        self.add(format!("ringwork_{name}"), help, MetricType::HISTOGRAM)
     }
 
     /// Adds a metric with its whole name.
@@ -67,15 +72,7 @@ impl Series<'_> {
 
     /// Adds the value for some labels.
     pub fn with(&mut self, labels: &[(&str, &str)], value: impl Value) {
-        let label = |(name, value): &(&str, &str)| {
-            let mut label = LabelPair::default();
-            label.set_name((*name).to_owned());
-            label.set_value((*value).to_owned());
-            label
-        };
-        let mut metric = Metric::default();
-        metric.set_label(labels.iter().map(label).collect());
-
+        let mut metric = labelled(labels);
         if self.0.get_field_type() == MetricType::COUNTER {
             let mut counter = Counter::default();
             counter.set_value(value.float());
@@ -87,6 +84,40 @@ impl Series<'_> {
         }
         self.0.mut_metric().push(metric);
     }
+
+    /// Adds the histogram for some labels. `counts` has the values up to each bound, and then those above the last.
+    pub fn with_buckets(&mut self, labels: &[(&str, &str)], bounds: &[f64], counts: &[u64], sum: f64) {
+        debug_assert_eq!(counts.len(), bounds.len() + 1);
+        let mut cumulative_count = 0;
+        let bucket = |(bound, count): (&f64, &u64)| {
+            cumulative_count += count;
+            let mut bucket = Bucket::default();
+            bucket.set_upper_bound(*bound);
+            bucket.set_cumulative_count(cumulative_count);
+            bucket
+        };
+
+        let mut histogram = Histogram::default();
+        histogram.set_bucket(bounds.iter().zip(counts).map(bucket).collect());
+        histogram.set_sample_count(counts.iter().sum());
+        histogram.set_sample_sum(sum);
+
+        let mut metric = labelled(labels);
+        metric.set_histogram(histogram);
+        self.0.mut_metric().push(metric);
+    }
+}
+
+fn labelled(labels: &[(&str, &str)]) -> Metric {
+    let label = |(name, value): &(&str, &str)| {
+        let mut label = LabelPair::default();
+        label.set_name((*name).to_owned());
+        label.set_value((*value).to_owned());
+        label
+    };
+    let mut metric = Metric::default();
+    metric.set_label(labels.iter().map(label).collect());
+    metric
 }
 
 /// A number for a metric.

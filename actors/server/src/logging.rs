@@ -1,11 +1,12 @@
 //! Logging for a node process. Logging never blocks: lines pass through a bounded queue to a dedicated thread, which
 //! writes them to standard error or a file. Dropped lines are counted and reported, and repeated lines are grouped. A
-//! node embedded in another program does not start this logger.
+//! node embedded in another program does not start this logger, and neither does a program that has its own subscriber.
 //!
 //! Reading order: `repeats` (the grouping rule), `grouping` (applies it to every line), `queue`, `writer` (the thread),
 //! `output` (standard error, files and rotation), `style` (the format of the logger's own lines), `targets`
-//! (the names of a node's parts).
+//! (the names of a node's parts), `call_fields` (what is added to an author's lines).
 
+mod call_fields;
 mod grouping;
 mod level;
 mod output;
@@ -21,6 +22,7 @@ use output::{LogFile, Output};
 use queue::Queue;
 use ringwork_cluster::context::run_time_settings::RunTimeSetting;
 use ringwork_core::cluster::metadata::Family;
+use ringwork_platform::log_context::{self, SPAN_TARGET};
 use ringwork_platform::time::Clock;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +32,7 @@ use style::Style;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer, reload};
+use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 use writer::{Lost, Writer};
 
 /// Log filters name the program, not this crate.
@@ -99,8 +101,43 @@ fn filter_of(level: &str) -> Result<EnvFilter, tracing_subscriber::filter::Parse
     Ok(if level.contains(AUDIT) { filter } else { filter.add_directive(format!("{AUDIT}=info").parse()?) })
 }
 
+/// The same, with the spans of calls only for a program's own layers. A span in each call would cost time.
+fn filter_for(level: &str, has_layers: bool) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
+    let spans = if has_layers { "error" } else { "off" };
+    Ok(filter_of(level)?.add_directive(format!("{SPAN_TARGET}={spans}").parse()?))
+}
+
+/// The run-time setting `log.level`. `apply` gets a valid filter.
+fn level_setting(
+    settings: &LogSettings,
+    has_layers: bool,
+    apply: impl Fn(EnvFilter) -> Result<(), String> + Send + Sync + 'static,
+) -> RunTimeSetting {
+    let read = move |text: &str| match text.is_ascii() {
+        true => filter_for(text, has_layers).map_err(|error| error.to_string()),
+        false => Err("a level has only ASCII characters".to_owned()),
+    };
+    RunTimeSetting {
+        key: "log.level".to_owned(),
+        family: Family::Settings,
+        takes: "error, warn, info, debug or trace, or such words for parts".to_owned(),
+        configured: settings.level.clone(),
+        check: Box::new(move |text| read(text).map(|_| ())),
+        apply: Box::new(move |text| {
+            apply(read(text)?)?;
+            level::warn_if_missing(text);
+            Ok(())
+        }),
+    }
+}
+
+/// A layer that a program adds to the node's logger.
+pub type LogLayer = Box<dyn Layer<Registry> + Send + Sync>;
+
 /// The running logger. Dropping it flushes the queue.
 pub struct Log {
+    /// False if the program's own subscriber gets the lines.
+    is_running: bool,
     queue: Arc<Queue>,
     grouping: Arc<Grouping>,
     is_file: bool,
@@ -109,7 +146,20 @@ pub struct Log {
 impl Log {
     /// Starts the logger of this process. Also returns the run-time setting `log.level`.
     pub fn start(settings: &LogSettings) -> Result<(Self, RunTimeSetting), LogError> {
-        let filter = filter_of(&settings.level)?;
+        Self::start_with(settings, Vec::new())
+    }
+
+    /// The same with further layers. If the program has installed a subscriber, that one stays.
+    #[doc(hidden)]
+    pub fn start_with(
+        settings: &LogSettings,
+        layers: Vec<LogLayer>,
+    ) -> Result<(Self, RunTimeSetting), LogError> {
+        if tracing::dispatcher::has_been_set() {
+            return Self::leave_to_program(settings, &layers);
+        }
+        let has_layers = !layers.is_empty();
+        let filter = filter_for(&settings.level, has_layers)?;
 
         let is_file = !settings.file.as_os_str().is_empty();
         let output = if is_file {
@@ -143,7 +193,12 @@ impl Log {
 
         let (filter, handle) = reload::Layer::new(filter);
         let grouping_layer = GroupingLayer { grouping: grouping.clone(), queue: queue.clone() };
-        tracing_subscriber::registry().with(filter).with(lines).with(grouping_layer).try_init()?;
+        let registry = tracing_subscriber::registry().with(has_layers.then_some(layers)).with(filter);
+        if has_layers {
+            registry.with(lines.with_filter(grouping_layer)).try_init()?;
+        } else {
+            registry.with(lines).with(grouping_layer).try_init()?;
+        }
         QUEUE.get_or_init(|| queue.clone());
 
         let writer =
@@ -151,27 +206,42 @@ impl Log {
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
 
         level::warn_if_missing(&settings.level);
-        let read = |text: &str| match text.is_ascii() {
-            true => filter_of(text).map_err(|error| error.to_string()),
-            false => Err("a level has only ASCII characters".to_owned()),
-        };
-        let level = RunTimeSetting {
-            key: "log.level".to_owned(),
-            family: Family::Settings,
-            takes: "error, warn, info, debug or trace, or such words for parts".to_owned(),
-            configured: settings.level.clone(),
-            check: Box::new(move |text| read(text).map(|_| ())),
-            apply: Box::new(move |text| {
-                handle.reload(read(text)?).map_err(|error| error.to_string())?;
-                level::warn_if_missing(text);
-                Ok(())
-            }),
-        };
-        Ok((Self { queue, grouping, is_file }, level))
+        let reload = move |filter| handle.reload(filter).map_err(|error| error.to_string());
+        Ok((Self { is_running: true, queue, grouping, is_file }, level_setting(settings, has_layers, reload)))
     }
 
-    /// Installs a hook that logs each panic with its source location.
+    /// The program's subscriber decides what is logged and where, so the node cannot obey its own settings for that.
+    fn leave_to_program(
+        settings: &LogSettings,
+        layers: &[LogLayer],
+    ) -> Result<(Self, RunTimeSetting), LogError> {
+        const CAUSE: &str = "this program has installed its own subscriber";
+        let refused = |what: &str| Err(LogError::Start(io::Error::other(format!("{CAUSE}, so {what}"))));
+        if !layers.is_empty() {
+            return refused("add the layers to that one instead of calling `log_layer`");
+        }
+        if !settings.file.as_os_str().is_empty() {
+            return refused("remove the setting log.file");
+        }
+
+        // `dev` sets the format for all programs, so these two are no reason to exit.
+        let usual = LogSettings::default();
+        if settings.level != usual.level || settings.format != usual.format {
+            tracing::warn!(target: LOG_TARGET, "{CAUSE}, so log.level and log.format have no effect");
+        }
+
+        let check = Box::new(|_: &str| Err(format!("{CAUSE}, which decides the level")));
+        let level = RunTimeSetting { check, ..level_setting(settings, false, |_| Ok(())) };
+        let grouping = Arc::new(Grouping::new(Style { json: false, clock: Clock::system() }));
+        Ok((Self { is_running: false, queue: Arc::default(), grouping, is_file: false }, level))
+    }
+
+    /// Installs a hook that logs each panic with its source location. A program with its own subscriber keeps its hook.
     pub fn log_panics(&self) {
+        if !self.is_running {
+            return;
+        }
+
         let queue = self.queue.clone();
         std::panic::set_hook(Box::new(move |info| {
             let place = info.location().map(ToString::to_string).unwrap_or_default();
@@ -179,6 +249,7 @@ impl Log {
             let text = payload.downcast_ref::<&str>().copied();
             let text =
                 text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
+            log_context::unmute();
             tracing::error!(target: LOG_TARGET, place, panic = text, "panic");
             queue.wait_until_written(PANIC_WITHIN);
         }));
@@ -203,8 +274,10 @@ impl Log {
 
     /// Waits until the last lines are written, for two seconds at most.
     pub fn finish(&self) {
-        self.flush_repeats();
-        self.queue.wait_until_written(LAST_LINES_WITHIN);
+        if self.is_running {
+            self.flush_repeats();
+            self.queue.wait_until_written(LAST_LINES_WITHIN);
+        }
     }
 }
 
@@ -240,17 +313,29 @@ impl MakeWriter<'_> for MakeQueueWriter {
     type Writer = QueueWriter;
 
     fn make_writer(&self) -> QueueWriter {
-        QueueWriter(self.0.clone())
+        QueueWriter { queue: self.0.clone(), is_of_author: false }
+    }
+
+    fn make_writer_for(&self, about: &tracing::Metadata<'_>) -> QueueWriter {
+        QueueWriter { queue: self.0.clone(), is_of_author: targets::is_of_author(about.target()) }
     }
 }
 
-struct QueueWriter(Arc<Queue>);
+struct QueueWriter {
+    queue: Arc<Queue>,
+    is_of_author: bool,
+}
 
 impl Write for QueueWriter {
     /// Never fails. tracing-subscriber would report an error with `eprintln!`, which panics if standard error is
     /// closed, and that panic would be logged in turn.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        count_dropped(!self.0.offer(targets::with_name(line)));
+        let mut written = targets::with_name(line);
+        if self.is_of_author {
+            call_fields::append(&mut written, &log_context::current());
+        }
+
+        count_dropped(!self.queue.offer(written));
         Ok(line.len())
     }
 

@@ -7,6 +7,7 @@ mod identity;
 mod open;
 
 use crate::command::client::CliError;
+use crate::logging::LogLayer;
 use crate::settings::Settings;
 use crate::settings::visitors::VisitorSettings;
 use actix_web::web;
@@ -29,6 +30,7 @@ use std::any::Any;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
+use tracing_subscriber::{Layer, Registry};
 
 #[doc(hidden)]
 pub use declarations::{CommandHelp, DashboardView, HasSockets, ShownInHelp};
@@ -285,6 +287,7 @@ pub struct Modules {
     commands: Vec<OwnCommand>,
     /// `None` in the program `ringwork`, and in an embedded node that states none.
     identity: Option<ProgramIdentity>,
+    log_layers: Vec<LogLayer>,
 }
 
 /// Builds a module from the node's settings.
@@ -369,6 +372,19 @@ impl Modules {
     ) -> Self {
         crate::command::effects::register::<E>();
         self.add(Module::hosting(|builder| builder.effect_with_answer(run, answer)))
+    }
+
+    /// Adds a layer of `tracing-subscriber` to the node's logger, such as that of an error tracker. It gets all lines
+    /// that pass `log.level`. Those of a method are within a span `call`, which names that method and its key.
+    pub fn log_layer(mut self, layer: impl Layer<Registry> + Send + Sync + 'static) -> Self {
+        self.log_layers.push(Box::new(layer));
+        self
+    }
+
+    /// Removes the layers, for whoever starts the logger.
+    #[doc(hidden)]
+    pub fn take_log_layers(&mut self) -> Vec<LogLayer> {
+        std::mem::take(&mut self.log_layers)
     }
 
     /// Adds a module.
@@ -466,6 +482,7 @@ impl Modules {
         self.open.extend(others.open);
         self.modules.extend(others.modules);
         self.sections.extend(others.sections);
+        self.log_layers.extend(others.log_layers);
         self.identity = self.identity.or(others.identity);
         for other in others.commands {
             if !self.has_command(other.command.get_name()) {
@@ -506,6 +523,12 @@ impl Modules {
         mut builder: NodeBuilder,
         settings: &Settings,
     ) -> Result<(NodeBuilder, Hosted), String> {
+        if !self.log_layers.is_empty() {
+            return Err(
+                "an embedded node starts no logger; add the layer to your program's subscriber".to_owned()
+            );
+        }
+
         let mut hosted = Vec::new();
         if let Some(identity) = self.identity.clone() {
             identity.check()?;

@@ -1,5 +1,6 @@
 //! The routes for operators: health, metrics, the dashboard, and all below `/admin`.
 
+pub(crate) mod activity;
 mod admin;
 pub(crate) mod automation;
 pub mod backup;
@@ -15,6 +16,7 @@ pub mod overview;
 pub mod programs;
 pub mod quarantine;
 pub mod replication;
+pub mod runs;
 pub mod safety;
 
 use actix_web::web;
@@ -33,6 +35,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get(programs::PROGRAMS, web::get().to(programs::answer)))
         .service(only_get("/admin/history", web::get().to(history::answer)))
         .service(only_get("/openapi.json", web::get().to(ringwork_http::front::openapi::answer)))
+        .configure(activity::routes)
         .configure(backup::routes::routes)
         .configure(compact::routes)
         .configure(safety::routes)

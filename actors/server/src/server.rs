@@ -229,6 +229,7 @@ async fn start_serving(
         .map(|address| listener::listen(address).map_err(|source| ServeError::Listen { address, source }))
         .transpose()?;
 
+    crate::traces::start(&settings.node.name).map_err(ServeError::Module)?;
     let certificates = certificates(settings)?;
     let accounts_of_secret = accounts_of_secret(settings).map_err(ServeError::Module)?;
     let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
@@ -281,6 +282,7 @@ async fn start_serving(
     visitors::follow_keys(settings, state.clone());
     operate::overview::answer_members(&state);
     operate::history::record(&state);
+    operate::activity::record(&state);
     let plain = hosted.plain_routes(&node, &state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let spawner = node.core().spawner.clone();
@@ -545,6 +547,7 @@ impl Served {
         // connection instead.
         tokio::time::sleep(FLUSH_GRACE).await;
         self.handle.stop(false).await;
+        crate::traces::flush().await;
         Ok(())
     }
 }

@@ -28,6 +28,8 @@ pub(crate) mod streams;
 mod table;
 mod values;
 pub(crate) mod visitors;
+#[doc(hidden)]
+pub mod workflows;
 
 #[doc(hidden)]
 pub use declared::{Rule, SettingsOfModule};

@@ -19,7 +19,7 @@ pub(super) const BATCH: &Row = &ROWS[2];
 pub(super) const PUT: &Row = &ROWS[6];
 const GET: &Row = &ROWS[9];
 /// The operations of a round under valgrind.
-const COUNTED: u64 = 1280;
+pub(super) const COUNTED: u64 = 1280;
 /// More messages than the buffers of a node hold.
 const STORED: u64 = 320_000;
 
@@ -38,7 +38,13 @@ pub(super) fn start<'a>(
 }
 
 /// Adds the median of the rounds' ratios, or the figure alone if there is nothing to compare it with.
-fn ratio(table: &mut Table, what: &str, bar: f64, unit: &'static str, [ours, other]: [Vec<f64>; 2]) {
+pub(super) fn ratio(
+    table: &mut Table,
+    what: &str,
+    bar: f64,
+    unit: &'static str,
+    [ours, other]: [Vec<f64>; 2],
+) {
     let ratio = median(ours.iter().zip(&other).map(|(ours, other)| ours / other).collect());
     let [ours, other] = [ours, other].map(|rounds| median(rounds).unwrap_or(f64::NAN));
     match ratio {
@@ -50,7 +56,7 @@ fn ratio(table: &mut Table, what: &str, bar: f64, unit: &'static str, [ours, oth
 }
 
 /// A program that starts the node under callgrind.
-fn counting(programs: &Programs, directory: &Path) -> Outcome<Programs> {
+pub(super) fn counting(programs: &Programs, directory: &Path) -> Outcome<Programs> {
     // rustix asks the kernel where its clocks are, gets the answer for valgrind itself, and crashes. If that fails,
     // it reads a file that valgrind provides.
     let script = format!(
@@ -67,14 +73,14 @@ fn counting(programs: &Programs, directory: &Path) -> Outcome<Programs> {
     Ok(Programs { ringwork, ..programs.clone() })
 }
 
-fn tell_callgrind(node: &Process, command: &str) -> Outcome {
+pub(super) fn tell_callgrind(node: &Process, command: &str) -> Outcome {
     let output =
         Command::new("vgdb").arg(format!("--pid={}", node.id())).args(command.split(' ')).output()?;
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
 }
 
 /// Instructions, allocations and system calls of one operation.
-fn read_counts(text: &str) -> Option<[f64; 3]> {
+pub(super) fn read_counts(text: &str) -> Option<[f64; 3]> {
     let mut totals =
         text.lines().find_map(|line| line.strip_prefix("totals: "))?.split(' ').flat_map(str::parse::<f64>);
     let calls_of = |name| {

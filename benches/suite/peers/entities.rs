@@ -2,7 +2,9 @@
 
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
-use super::{archive, collections, compare, middle, secured, servers, slow_disks, sockets, workflows};
+use super::{
+    archive, call_counts, collections, compare, middle, secured, servers, slow_disks, sockets, workflows,
+};
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
 use crate::table::{Bar, Table};
@@ -11,7 +13,8 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 12] = [
+pub const PARTS: [&str; 13] = [
+    "counts",
     "secured",
     "slow-disks",
     "calls",
@@ -155,8 +158,12 @@ pub async fn measure(
         slow_disks::measure(suite, &programs, before.as_deref(), table).await?;
     }
 
+    if only.iter().any(|only| only == "counts") {
+        call_counts::measure(suite, &programs, before.clone(), table).await?;
+    }
+
     match before {
-        Some(_) if only == ["slow-disks"] => {}
+        Some(_) if !only.is_empty() && only.iter().all(|only| only == "slow-disks" || only == "counts") => {}
         Some(ringwork) => {
             collections::beside_build(suite, [&programs, &Programs { ringwork, ..programs.clone() }], table)
                 .await?

@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(25);
 const RUNS: &str = "/admin/backup/entities/runs?entity=trips";
 
 /// Calls a method at so many keys. Returns the seconds of CPU and of the clock for each, until all runs have ended.
-async fn seconds(
+pub async fn seconds(
     cluster: &Cluster<'_>,
     keys: usize,
     (entity, method): (&str, &str),

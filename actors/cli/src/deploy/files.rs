@@ -83,7 +83,7 @@ impl Program {
     /// The profile, and the further flags of cargo. A new project's Cargo.lock is pruned by its first build, so it
     /// cannot have `--locked`.
     fn build(&self) -> (&'static str, &'static str) {
-        if self.name == RINGWORK { ("dist", "--locked --features s3 ") } else { ("release", "") }
+        if self.name == RINGWORK { ("dist", "--locked --features s3,otel ") } else { ("release", "") }
     }
 
     /// Whether this is ringwork's own program, and the manifest is of a project that has another one.

@@ -34,7 +34,7 @@ mod snapshots;
 mod standby;
 pub mod storage;
 mod taking;
-mod times;
+pub(super) mod times;
 mod verifying;
 
 pub(crate) use export::{ExportArguments, export};

@@ -24,7 +24,10 @@ use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::{JobName, Starter};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::activity::{Kind, Measurement, Outcome, Subject};
 use ringwork_platform::marks::{Mark, Patience};
+use ringwork_platform::spans::Span;
+use ringwork_platform::trace::Cause;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -81,13 +84,16 @@ struct Open<A: ActorModule> {
     mode: Mode,
     answer: Answer<Hosted<A>>,
     awaited: PendingCall<OfActor<A>>,
+    /// With the name of the message, once its handler has begun.
+    measurement: Option<(&'static str, Measurement)>,
 }
 
-/// The message of a handler, as the quarantine knows it.
+/// The message of a handler, as the quarantine and the log know it.
 #[derive(Clone, Copy)]
 struct Called {
     name: &'static str,
     digest: u64,
+    cause: Cause,
 }
 
 impl Called {
@@ -217,7 +223,10 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// Tells the open calls why the actor has ended, accepts no more work, and returns what is left.
     pub(super) fn close(&self, why: &str) -> Vec<Work<A>> {
-        self.open.take().into_values().for_each(|open| open.awaited.abort(why));
+        for mut open in self.open.take().into_values() {
+            self.record(&mut open, Outcome::Failed);
+            open.awaited.abort(why);
+        }
 
         let mut queue = self.queue.borrow_mut();
         queue.close();
@@ -312,15 +321,19 @@ impl<A: ActorModule> Dispatcher<A> {
         }
 
         let shared = Arc::new(self.share(&head));
-        self.begin(&head, Open { shared, mode: head.mode, answer, awaited }, actor, ctx);
+        self.begin(&head, Open { shared, mode: head.mode, answer, awaited, measurement: None }, actor, ctx);
     }
 
-    fn begin(&self, head: &CallHead, open: Open<A>, actor: &mut A, ctx: &mut Context<A>) {
+    fn begin(&self, head: &CallHead, mut open: Open<A>, actor: &mut A, ctx: &mut Context<A>) {
         let Some(handles) = A::MESSAGES.iter().find(|handles| handles.name == head.name) else {
             let why = format!("its release of {} has no message {:?}", A::SERVICE, head.name);
             return open.awaited.refuse(Refusal::Unavailable(why));
         };
-        let called = Called { name: handles.name, digest: MethodCall::digest(&head.body) };
+        let cause = open.awaited.cause();
+        let measurement =
+            Measurement::begin(open.awaited.arrived, self.node().clock.moment(), Span::below(&cause));
+        let digest = MethodCall::digest(&head.body);
+        let called = Called { name: handles.name, digest, cause: measurement.inside(cause) };
         if let Err(barred) = self.node().admit(called.at::<A>(&head.key)) {
             return open.awaited.refuse(Refusal::Unavailable(barred.why));
         }
@@ -328,11 +341,13 @@ impl<A: ActorModule> Dispatcher<A> {
         let number = self.last_number.get() + 1;
         let shared = open.shared.clone();
         self.last_number.set(number);
+        open.measurement = Some((handles.name, measurement));
         self.open.borrow_mut().insert(number, open);
 
         let key = String::from_utf8_lossy(&head.key).into_owned();
         let call = Call { message: &*head.body, key, id: head.id, now_ms: head.now_ms, shared };
         let start = |actor: &mut A| {
+            let _entered = called.cause.enter();
             let _mark = called.mark::<A>(&head.key);
             (handles.start)(call, actor, ctx)
         };
@@ -355,8 +370,22 @@ impl<A: ActorModule> Dispatcher<A> {
 
     fn end(&self, number: u64, handled: Handled, actor: &mut A) {
         self.spawned.borrow_mut().remove(&number);
-        let Some(open) = self.open.borrow_mut().remove(&number) else { return };
+        let Some(mut open) = self.open.borrow_mut().remove(&number) else { return };
+        self.record(
+            &mut open,
+            if matches!(handled, Handled::Done(_)) { Outcome::Ok } else { Outcome::Failed },
+        );
         self.commit(open, handled, actor);
+    }
+
+    fn record(&self, open: &mut Open<A>, outcome: Outcome) {
+        let Some((name, measurement)) = open.measurement.take() else { return };
+        let subject = Subject { kind: Kind::Method, module: A::SERVICE, name, key: &open.shared.key };
+
+        let node = self.node();
+        if let Some(span) = node.modules.activity.record(subject, measurement, outcome, node.clock.moment()) {
+            span.end();
+        }
     }
 
     fn share(&self, head: &CallHead) -> Shared {

@@ -36,6 +36,7 @@ const LOADED_AT_A_TIME: usize = 500;
 const LOADED_BYTES_MAX: usize = 1024 * 1024;
 
 /// What an actor has to do. The vnode limits the calls and the news; the others are few.
+#[allow(clippy::large_enum_variant)] // most work is a call, and a box would cost each one an allocation
 pub(super) enum Work<A: ActorModule> {
     Call(Box<CallHead>, PendingCall<OfActor<A>>),
     /// The handler of the open call with this number can go on.

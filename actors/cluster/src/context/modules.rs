@@ -14,6 +14,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::module::outbox::{Action, Delivery, Job};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::activity::Activity;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Later;
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,8 @@ pub struct Modules {
     pub(crate) failures: AtomicU64,
     pub(crate) given_up: AtomicU64,
     pub(crate) backlogs: Backlogs,
+    /// The measurements of methods, steps and effects.
+    pub activity: Activity,
     /// The calls that this node refuses because they have hung or crashed a node.
     pub quarantine: Quarantine,
     /// The stored entries that the running actors cannot read.

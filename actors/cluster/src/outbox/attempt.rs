@@ -6,7 +6,9 @@ use futures_util::FutureExt;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Delivery, Job};
+use ringwork_platform::activity::{Kind, Subject};
 use ringwork_platform::marks::{Mark, Patience};
+use ringwork_platform::time::Moment;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,9 +18,27 @@ pub(super) fn timeout(node: &NodeCore, job: &Job) -> Duration {
     job.action().and_then(|action| node.modules.effect(action)).map_or(ATTEMPT_WITHIN, |it| it.timeout)
 }
 
-/// Makes an attempt of a job that a key of `service` has started. An effect may return the message with its result.
-pub async fn run(node: &NodeCore, service: &str, job: &Job) -> Result<Option<Action>, String> {
+/// Makes an attempt of a job that a key of `service` has started, and that has been due since `due_ms`. An effect may
+/// return the message with its result.
+pub async fn run(node: &NodeCore, service: &str, job: &Job, due_ms: u64) -> Result<Option<Action>, String> {
     let Some(delivery) = Delivery::of(job) else { return Ok(None) };
+    let attempt = run_within_timeout(node, service, job, delivery);
+
+    // A message is measured by the method that receives it.
+    let Some(effect) = job.action().filter(|action| node.modules.effect(action).is_some()) else {
+        return attempt.await;
+    };
+    let subject = Subject { kind: Kind::Effect, module: service, name: &effect.name, key: job.name().key() };
+    node.modules.activity.attempt(subject, moment_of(node, due_ms), &node.clock, attempt).await
+}
+
+/// The time at which a job has become due, on the monotonic clock.
+pub fn moment_of(node: &NodeCore, due_ms: u64) -> Moment {
+    let overdue_ms = node.clock.wall_ms().saturating_sub(due_ms);
+    node.clock.moment().saturating_sub(Duration::from_millis(overdue_ms))
+}
+
+async fn run_within_timeout(node: &NodeCore, service: &str, job: &Job, delivery: Delivery) -> Attempted {
     let within = timeout(node, job);
 
     // A panic of an effect ends only the attempt.

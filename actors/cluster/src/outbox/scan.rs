@@ -183,7 +183,7 @@ impl<V: Vnode> JobScan<V> {
     /// Begins the jobs that get a place. It waits only for the places of `awaited`.
     async fn offer_all(&self, page: Vec<Due>, awaited: Option<Account>) {
         let offer = async |due: Due| match self.places.take(due.accounts, awaited).await {
-            Ok(place) => self.begin(due.name, place).await,
+            Ok(place) => self.begin(due.name, due.due_ms, place).await,
             Err(account) => {
                 if self.works_off(&due.name) && self.places.skip(self.partition, account, due.row) {
                     self.begin_to_work_off(account);
@@ -211,7 +211,7 @@ impl<V: Vnode> JobScan<V> {
     }
 
     /// Claims a job, and begins its attempt.
-    async fn begin(&self, name: JobName, place: Place) {
+    async fn begin(&self, name: JobName, due_ms: u64, place: Place) {
         let core = self.service.core();
         let (Some(outbox), Some(running)) = (V::OUTBOX, core.node.begin_attempt(V::SERVICE)) else { return };
         let unfinished = core.node.modules.draining.count();
@@ -235,7 +235,8 @@ impl<V: Vnode> JobScan<V> {
 
         match written.reply.and_then(|reply| outbox.job_in_reply(reply)) {
             Some(job) => {
-                let attempt = carry_out(core.node.clone(), V::SERVICE, core.clone(), job, place, unfinished);
+                let attempt =
+                    carry_out(core.node.clone(), V::SERVICE, core.clone(), job, due_ms, place, unfinished);
                 spawn(attempt.map(|()| drop(running)));
             }
             // This replica or the first one has an old copy of the job. A read repairs that.
@@ -315,6 +316,7 @@ async fn carry_out(
     service: &'static str,
     owner: Arc<dyn Reachable>,
     claimed: Job,
+    due_ms: u64,
     mut place: Place,
     unfinished: Unfinished,
 ) {
@@ -326,7 +328,7 @@ async fn carry_out(
     let is_long = attempt::timeout(&node, &claimed) > ATTEMPT_WITHIN;
     let mut job = claimed.clone();
     let attempted = {
-        let mut running = pin!(place.time(&node.clock, attempt::run(&node, service, &claimed)));
+        let mut running = pin!(place.time(&node.clock, attempt::run(&node, service, &claimed, due_ms)));
         loop {
             tokio::select! {
                 biased;

@@ -9,7 +9,9 @@ use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::locks::locked;
+use ringwork_platform::spans::{Attribute, Span};
 use ringwork_platform::time::Moment;
+use ringwork_platform::trace::{self, Cause};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
@@ -165,8 +167,10 @@ pub struct ReplyTo<V: Vnode> {
     pub(crate) is_background: bool,
     /// The refusal that is sent if this is dropped before the turn. `None` stands for "the vnode ended".
     if_dropped: Option<Refusal>,
-    /// The client's request, if it is traced.
-    request: Option<ringwork_core::ids::RequestId>,
+    /// Why the request was sent. What its sink does with the reply has the same cause.
+    cause: Cause,
+    /// From the turn to the reply, if the request is traced.
+    span: Option<Box<Span>>,
 }
 
 impl<V: Vnode> ReplyTo<V> {
@@ -178,7 +182,8 @@ impl<V: Vnode> ReplyTo<V> {
             if_dropped: None,
             is_compared: false,
             is_background: false,
-            request: ringwork_platform::trace::current(),
+            cause: trace::current(),
+            span: None,
         }
     }
 
@@ -196,7 +201,8 @@ impl<V: Vnode> ReplyTo<V> {
             if_dropped: None,
             is_compared: false,
             is_background: false,
-            request: None,
+            cause: Cause::default(),
+            span: None,
         }
     }
 
@@ -206,8 +212,19 @@ impl<V: Vnode> ReplyTo<V> {
         reply
     }
 
-    pub(crate) fn request(&self) -> Option<ringwork_core::ids::RequestId> {
-        self.request
+    /// The cause of all that is done for the request.
+    pub(crate) fn cause(&self) -> Cause {
+        self.cause.inside(self.span.as_deref())
+    }
+
+    /// Begins the span of a replica's part in a traced request. It ends with the reply.
+    pub(crate) fn begin_span(&mut self, partition: ringwork_core::ids::Partition, task: &Task<V>) {
+        self.span = Span::below(&self.cause);
+        if let Some(span) = &mut self.span {
+            span.name =
+                format!("{} replica {}", V::SERVICE, if task.only_reads() { "read" } else { "write" });
+            span.attributes.push(("ringwork.partition", Attribute::Integer(partition.0.into())));
+        }
     }
 
     /// See [`Sink::origin`].
@@ -217,15 +234,19 @@ impl<V: Vnode> ReplyTo<V> {
 
     /// Sends the reply.
     pub fn answer(mut self, answer: VnodeAnswer<V>) {
+        if let Some(mut span) = self.span.take() {
+            span.has_failed = matches!(answer, VnodeAnswer::Refused(_) | VnodeAnswer::Failed(_));
+            span.end();
+        }
         if let Some((sink, replica)) = self.to.take() {
-            sink.answer(replica, answer);
+            self.cause.within(|| sink.answer(replica, answer));
         }
     }
 
     /// Says that no reply will come.
     pub fn lost(mut self, lost: Lost) {
         if let Some((sink, replica)) = self.to.take() {
-            sink.lost(replica, lost);
+            self.cause.within(|| sink.lost(replica, lost));
         }
     }
 

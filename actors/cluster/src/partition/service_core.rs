@@ -26,12 +26,13 @@ use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Judgement, PreflistEntry};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults, Refusal};
 use ringwork_core::wire::WireError;
-use ringwork_core::wire::handshake::{FEATURE_PARTS, FEATURE_REQUEST_IDS};
+use ringwork_core::wire::handshake::{FEATURE_CAUSES, FEATURE_PARTS, FEATURE_REQUEST_IDS};
 use ringwork_net::families;
 use ringwork_net::{Channel, LinkError, Network, SendError};
 use ringwork_platform::post::{Full, Postbox};
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Moment;
+use ringwork_platform::trace::Cause;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -393,14 +394,23 @@ impl<V: Vnode> ServiceCore<V> {
         let clock = self.node.clock.clone();
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
-        let traced = reply.request().filter(|_| link.has_feature(FEATURE_REQUEST_IDS));
+        let cause = reply.cause();
+        let family = match cause {
+            Cause { trace: Some(_), .. } if link.has_feature(FEATURE_CAUSES) => families::SAMPLED_VNODE,
+            Cause { request: Some(_), .. } if link.has_feature(FEATURE_REQUEST_IDS) => families::TRACED_VNODE,
+            _ => families::VNODE,
+        };
 
         let _ = link.request(
-            if traced.is_some() { families::TRACED_VNODE } else { families::VNODE },
+            family,
             families::VERSION,
             (now, deadline.saturating_sub(now)),
             |out| {
-                traced.iter().for_each(|id| out.extend(id.0.to_be_bytes()));
+                match (family, cause.request) {
+                    (families::SAMPLED_VNODE, _) => ringwork_core::wire::codec::encode_into(&cause, out)?,
+                    (families::TRACED_VNODE, Some(id)) => out.extend_from_slice(&id.0.to_be_bytes()),
+                    _ => {}
+                }
                 encode_request::<V>(entry.partition, asked, ask, sync, out)
             },
             move |answer| match answer {

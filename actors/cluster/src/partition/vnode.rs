@@ -344,7 +344,10 @@ impl<V: Vnode> RunningVnode<V> {
     fn handle_request(&mut self, request: Request<V>) {
         let Request { asked, task, mut reply, deadline, sync } = request;
         reply.begin();
-        let _span = reply.request().map(|id| trace::at_vnode(id, V::SERVICE, self.partition));
+        reply.begin_span(self.partition, &task);
+        let _entered = reply.cause().enter();
+        let logged = reply.cause().request.filter(|_| trace::is_on());
+        let _span = logged.map(|id| trace::at_vnode(id, V::SERVICE, self.partition));
 
         let node = &self.service.node;
         if node.clock.moment() > deadline {
@@ -590,6 +593,7 @@ impl<V: Vnode> RunningVnode<V> {
             let inner = holder.clone();
             let job = move || {
                 let Some(reply) = take(&inner) else { return };
+                let _entered = reply.cause().enter();
                 let mark = call.map(|call| Mark::set(call.borrowed(), Patience::OwnThread));
                 let result = catch_unwind(AssertUnwindSafe(|| work(&snapshot)));
                 drop(mark);

@@ -21,6 +21,7 @@ use ringwork_core::internal::scale::FEATURE_LARGE_CLUSTERS;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
+use ringwork_core::wire::handshake::FEATURE_CAUSES;
 use ringwork_net::{Channel, Incoming, LinkError, SendError, families};
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Permits;
@@ -245,6 +246,11 @@ impl Caller {
             .map_err(|outdated| EntityError::before_upgrade("workflows", &outdated))
     }
 
+    pub(crate) fn require_history(&self) -> Result<(), EntityError> {
+        self.support(placement::HISTORY_FEATURE)
+            .map_err(|outdated| EntityError::before_upgrade("the history of keys and runs", &outdated))
+    }
+
     pub(crate) fn require_migrations(&self) -> Result<(), EntityError> {
         self.support(ringwork_core::internal::features::TYPED_VALUES)
             .map_err(|outdated| EntityError::before_upgrade("migrations and repairs of elements", &outdated))
@@ -280,7 +286,7 @@ impl Caller {
     }
 
     /// Sends a request to a node, which can be this one.
-    pub(crate) fn send(&self, to: NodeId, request: Request, within: Duration, reply: ReplyTo) {
+    pub(crate) fn send(&self, to: NodeId, mut request: Request, within: Duration, reply: ReplyTo) {
         if to == self.node.id {
             return (self.serve_here)(request, reply);
         }
@@ -301,7 +307,11 @@ impl Caller {
                 Err(_) => Err(Fault::NoAnswer),
             });
         };
-        let encode = |out: &mut Vec<u8>| encode_with_cut(self.cut.get(), &request, out);
+        let causes = request.causes().filter(|_| network.has_feature(to, Channel::Request, FEATURE_CAUSES));
+        let encode = |out: &mut Vec<u8>| {
+            encode_with_cut(self.cut.get(), &request, out)?;
+            causes.map_or(Ok(()), |causes| codec::encode_into(&causes, out))
+        };
         let sent = network.request(
             to,
             Channel::Request,

@@ -237,6 +237,7 @@ fn send(
 ) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
         check_deadline(within)?;
+        call.cause = ringwork_platform::trace::current();
         let (layout, within) = caller.layout_within(within).await?;
         let group = layout.group_of(&call.address);
         match (once, origin, &call.identity) {

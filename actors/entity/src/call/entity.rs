@@ -51,6 +51,10 @@ pub trait Entity: Sized + 'static {
     #[doc(hidden)]
     const VERSION: u32 = 1;
 
+    /// How many of its last writes each key keeps in its history.
+    #[doc(hidden)]
+    const KEPT_CALLS: u32 = 0;
+
     /// Its methods with `#[index]`.
     #[doc(hidden)]
     const INDEXES: &'static [Index] = &[];

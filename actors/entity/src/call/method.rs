@@ -131,6 +131,7 @@ pub(crate) struct Kind {
     pub(crate) name: &'static str,
     pub(crate) present_name: &'static str,
     pub(crate) version: u32,
+    pub(crate) kept_calls: u32,
     pub(crate) methods: &'static [Method],
     pub(crate) indexes: &'static [Index],
     pub(crate) set: Method,

@@ -13,6 +13,7 @@ use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, WireError, codec};
 use ringwork_http::visitors::Visitor;
+use ringwork_platform::trace::{self, Cause};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -111,6 +112,32 @@ pub(crate) enum Request {
     ReleaseSnapshot {
         id: u64,
     },
+}
+
+impl Request {
+    fn calls(&mut self) -> &mut [Call] {
+        match self {
+            Self::Leader { task: Task::Call(call) | Task::Visit(call, _), .. } => std::slice::from_mut(call),
+            Self::Leader { task: Task::Messages(calls), .. } => calls,
+            _ => &mut [],
+        }
+    }
+
+    /// The causes of its calls, if any has one. They are appended to the encoded request for a node that knows them.
+    pub(crate) fn causes(&mut self) -> Option<Vec<Cause>> {
+        let calls = self.calls();
+        let has_any = calls.iter().any(|call| call.cause != Cause::default());
+        has_any.then(|| calls.iter().map(|call| call.cause).collect())
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let (mut request, length) = codec::decode_front::<Self>(bytes)?;
+        if length < bytes.len() {
+            let causes: Vec<Cause> = codec::decode(&bytes[length..])?;
+            request.calls().iter_mut().zip(causes).for_each(|(call, cause)| call.cause = cause);
+        }
+        Ok(request)
+    }
 }
 
 /// A range of an index, or of the keys of an entity. Bounds and rows lack the prefix that all of these rows have.
@@ -483,6 +510,30 @@ pub(crate) enum Read {
     Members,
     /// `()`. Takes the snapshot for which messages are held back.
     Snapshot(u64),
+    /// A `KeyHistory`.
+    History(Address),
+    /// [`FoundRuns`]
+    EndedRuns(Box<RunSearch>),
+}
+
+/// Asks for runs that have ended, the latest one first.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RunSearch {
+    pub(crate) entity: String,
+    pub(crate) workflow: Option<String>,
+    pub(crate) outcome: Option<String>,
+    /// The range in the index of ended runs.
+    pub(crate) first: Blob,
+    pub(crate) end: Blob,
+    pub(crate) most: usize,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct FoundRuns {
+    /// Rows of the index, with their values.
+    pub(crate) rows: Vec<(Blob, Blob)>,
+    /// The last row that was looked at, unless the search has reached the start of the range.
+    pub(crate) stopped_at: Option<Blob>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -504,12 +555,20 @@ pub(crate) struct Call {
     /// The encoding of a call is released, so [`Task::of`] sends this beside it.
     #[serde(skip)]
     pub(crate) visit: Option<Box<Visit>>,
+    /// For the same reason this follows the whole request: see [`Request::causes`].
+    #[serde(skip)]
+    pub(crate) cause: Cause,
 }
 
 impl Call {
     /// One of the program itself, or of an operator.
     pub(crate) fn new(address: Address, method: String, arguments: Blob, identity: Identity) -> Self {
-        Self { address, method, arguments, user: None, identity, visit: None }
+        Self { address, method, arguments, user: None, identity, visit: None, cause: Cause::default() }
+    }
+
+    /// Makes it a part of the request and the trace for which this thread works.
+    pub(crate) fn in_present_cause(self) -> Self {
+        Self { cause: trace::current(), ..self }
     }
 
     /// The guest for whom the method runs.

@@ -15,7 +15,6 @@ use ringwork_http::front::problem::quoted;
 use serde::Serialize;
 use tree::Format;
 
-pub(crate) const STATE_BYTES_MAX: usize = growth::STATE_BYTES.most;
 /// Begins the text that a state has in place of a collection.
 pub(crate) const HANDLE_PREFIX: &str = "<rows of ";
 /// Precedes the number of any version but the first, and the encoded state.

@@ -130,8 +130,9 @@ impl Consensus {
                 caller.send(leader, request, within, reply)
             }
             Request::Leader { group, within, task, .. } => {
-                let deadline = node.clock.moment().saturating_add(within);
-                self.post(group, reply, |reply| Event::Task { group, task, deadline, reply });
+                let arrived = node.clock.moment();
+                let deadline = arrived.saturating_add(within);
+                self.post(group, reply, |reply| Event::Task { group, task, arrived, deadline, reply });
             }
             Request::Scan { groups, scan, .. } => {
                 let shared = SharedScan::new(node.clone(), scan, groups, reply);

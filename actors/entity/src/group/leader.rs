@@ -13,15 +13,17 @@ mod feed;
 mod flows;
 mod guests;
 mod handover;
+mod history;
 mod indexes;
 mod jobs;
+mod measuring;
 mod migrations;
 mod mode;
 mod pending;
 mod presence;
 mod queues;
 mod receipts;
-pub(crate) mod run_status;
+mod run_status;
 mod runs;
 mod standby;
 mod storing;
@@ -109,6 +111,7 @@ pub(crate) struct Leader {
     pending: Pending,
     locks: calls::Locks,
     receipts: receipts::Receipts,
+    history: history::History,
     jobs: jobs::Jobs,
     flows: flows::Flows,
     /// If not, a write need not look for any.
@@ -159,6 +162,7 @@ impl Leader {
                 reader: pending.stored.read(rows::ARCHIVE)?,
                 closed_ms: pending.stored.read(rows::CLOSED)?,
             }),
+            history: history::History::read(&pending.stored)?,
             may_have_runs: !pending.stored.keys(&KeyRange::prefix(&[rows::RUNS]), 1)?.is_empty(),
             pending,
             locks: Default::default(),
@@ -265,7 +269,7 @@ impl Leader {
         self.handover.advance(wish, now);
     }
 
-    pub(crate) fn take(&mut self, task: Task, deadline: Moment, reply: ReplyTo) {
+    pub(crate) fn take(&mut self, task: Task, arrived: Moment, deadline: Moment, reply: ReplyTo) {
         if !self.may(Work::Request) {
             let is_call = matches!(task, Task::Call(_)) || matches!(task, Task::Visit(..)) && task.writes();
             return reply.send(Err(if is_call { EntityError::overloaded().into() } else { Fault::Busy }));
@@ -276,14 +280,10 @@ impl Leader {
         }
 
         let done = match task {
-            Task::Call(call) => return self.call(Invocation { call, deadline, reply, batch: None }),
+            Task::Call(call) => return self.call(Invocation::new(call, arrived, deadline, reply)),
             Task::Visit(call, visit) => {
-                return self.call(Invocation {
-                    call: Call { visit: Some(visit), ..call },
-                    deadline,
-                    reply,
-                    batch: None,
-                });
+                let call = Call { visit: Some(visit), ..call };
+                return self.call(Invocation::new(call, arrived, deadline, reply));
             }
             Task::Changes { .. } if self.mode.is_closed_by_operator() => Err(self.mode.closure().into()),
             Task::Changes { after, only } => return self.feed.ask(after, only, self.now(), reply),
@@ -300,7 +300,7 @@ impl Leader {
                 return self.pending.reply(reply, found.and_then(|found| encoded(&found)));
             }
             Task::Archive(task) => return self.take_for_archive(*task, reply),
-            Task::Messages(calls) => return self.take_batch(calls, deadline, reply),
+            Task::Messages(calls) => return self.take_batch(calls, arrived, deadline, reply),
             Task::Migrate(entity, version) => self.begin_migration(&entity, version),
             Task::Reindex(entity) => self.open_indexes(&|name| name == entity),
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
@@ -398,6 +398,7 @@ impl Leader {
                     Some(&rows::NEWEST_EVENT) => self.wake_followers(row),
                     Some(&rows::QUEUED) => self.survey.note_queue(),
                     Some(&rows::STUCK) => self.survey.note_stuck_runs(),
+                    Some(&rows::EXPIRY) => self.history.note(row),
                     Some(&rows::GARBAGE) => self.note_garbage(row),
                     Some(&rows::DERIVED) if self.migrations.note(row) => {
                         self.step_at = Moment::default();
@@ -435,6 +436,12 @@ impl Leader {
             Read::Snapshot(id) => reply.send(self.take_snapshot(id)),
             Read::Members => {
                 reply.send(replica.applied().ok_or(Fault::Busy).and_then(|applied| encoded(&applied)))
+            }
+            Read::History(address) => {
+                self.read_on_pool(reply, move |rows| encoded(&history::of_key(rows, &address)?))
+            }
+            Read::EndedRuns(search) => {
+                self.read_on_pool(reply, move |rows| encoded(&history::find(rows, &search)?))
             }
             Read::Row(row) => self.read_on_pool(reply, move |rows| encoded(&rows.get(&row)?.map(Blob))),
             Read::Keys { prefix, from, most } => self.read_on_pool(reply, move |rows| {

@@ -122,6 +122,8 @@ pub(crate) struct NodeState {
     pub(crate) snapshots: Mutex<BTreeMap<u64, Snapshot>>,
     pub(crate) draw: Mutex<Draw>,
     pub(crate) counters: Counters,
+    /// How long ended runs are kept.
+    pub(crate) history_keep: Duration,
     pub(crate) scrub_interval: Duration,
     pub(crate) scrub_bytes_per_second: u64,
     /// When each replica here has last applied the entry of a comparison.

@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod backup;
+pub(crate) mod history;
 pub(crate) mod indexes;
 pub(crate) mod keys;
 pub(crate) mod migrations;

@@ -53,6 +53,8 @@ pub(crate) enum Event {
     Task {
         group: GroupId,
         task: Task,
+        /// When this node has received it.
+        arrived: Moment,
         deadline: Moment,
         reply: ReplyTo,
     },
@@ -245,11 +247,11 @@ impl GroupWorker {
             Event::Task { group, task: Task::Copy(from), reply, .. } => {
                 self.changes.push((Change::Copy(group, from, reply), permit))
             }
-            Event::Task { group, task, deadline, reply } => match self.groups.get_mut(&group) {
+            Event::Task { group, task, arrived, deadline, reply } => match self.groups.get_mut(&group) {
                 Some(Group { leader: Some(leader), replica: Some(replica), .. })
                     if !replica.is_passing_on() =>
                 {
-                    leader.take(task, deadline, reply);
+                    leader.take(task, arrived, deadline, reply);
                     self.due.insert(group);
                 }
                 _ => reply.send(Err(Fault::NotLeader)),

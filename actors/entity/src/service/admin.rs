@@ -3,7 +3,6 @@
 use crate::call::inspect::{ElementPage, WantedElements};
 use crate::call::method::{DELETE, HIDDEN, SET};
 use crate::call::protocol::{ArchiveTask, Lags};
-use crate::call::state::STATE_BYTES_MAX;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::node_state::NodeState;
@@ -16,6 +15,7 @@ use crate::store::rows::{Address, KEY_BYTES_MAX, STATE};
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+pub(crate) use ringwork_cli::operate::entities::repair::{DELETE_KEY, KEY, SET_KEY, STATE_JSON_BYTES_MAX};
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::input::{self, Query};
@@ -36,12 +36,8 @@ pub(crate) const RECOVER: &str = "/admin/entities/recover";
 pub(crate) const REINDEX: &str = "/admin/entities/reindex";
 /// These show users' data, so they need the permission for backups.
 pub(crate) const KEYS: &str = "/admin/backup/entities/keys";
-pub(crate) const KEY: &str = "/admin/backup/entities/key";
 pub(crate) const ELEMENTS: &str = "/admin/backup/entities/elements";
 pub(crate) const LARGEST: &str = "/admin/backup/entities/largest";
-/// These change users' data, so they need the permission for restores.
-pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
-pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
 const SNAPSHOT: &str = "/admin/backup/entities";
 const RELEASE: &str = "/admin/backup/entities/release";
 const RESTORE: &str = "/admin/restore/entities";
@@ -49,8 +45,6 @@ const RESTORE: &str = "/admin/restore/entities";
 const LAGS_WITHIN: Duration = Duration::from_secs(1);
 const MIGRATIONS_WITHIN: Duration = Duration::from_secs(2);
 const LARGEST_KEYS: usize = 20;
-/// It can have the elements of collections.
-pub(crate) const STATE_JSON_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
 
 /// The entities of a program, and the groups that they share.
 #[derive(Serialize, Deserialize, JsonSchema)]

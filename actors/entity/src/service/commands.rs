@@ -1,21 +1,22 @@
 //! The command `entities`.
 
 mod migrations;
-mod runs;
 
 use crate::call::inspect::ElementPage;
 use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
 use crate::service::admin::{self, EntityStatus};
 use crate::service::parts::check;
+use ringwork_cli::operate::entities::repair::{
+    ElementArguments, RepairArguments, given_json, repair, repair_element,
+};
+use ringwork_cli::operate::entities::{call, history, runs, understood};
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
-use ringwork_server::command::source;
 use ringwork_server::command::table::{Align, Table};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
-use std::io::{IsTerminal, Write, stderr, stdin};
+use serde_json::json;
+use std::io::Write;
 
 const RECOVER_HELP: &str = "\
 A group is lost if a majority of its replicas cannot come back: their disks were emptied, or their
@@ -41,7 +42,11 @@ enum Command {
     Keys(KeysArguments),
     /// Shows the state, the timers, the collections and the runs of a key
     Show(ShowArguments),
-    /// Lists the runs of workflows, and what they wait for
+    /// Shows the last calls of a key, and its runs that have ended
+    History(history::HistoryArguments),
+    /// Calls a method through its route, and prints the reply
+    Call(call::CallArguments),
+    /// Lists the runs of workflows and what they wait for, or those that have ended
     Runs(runs::ListArguments),
     /// Retries a failing or stuck workflow run
     Retry(runs::RunArguments),
@@ -74,13 +79,13 @@ enum Command {
     /// Replaces one element of a collection, also one that the program cannot read
     SetElement {
         #[command(flatten)]
-        element: migrations::ElementArguments,
+        element: ElementArguments,
         /// The new element as JSON, or @FILE, or @- for standard input.
         #[arg(allow_negative_numbers = true)]
         value: String,
     },
     /// Deletes an entry of a map, or the first element of a log
-    DeleteElement(migrations::ElementArguments),
+    DeleteElement(ElementArguments),
     /// Makes all entities refuse calls and stop their jobs, for a failover or failback without data loss
     Close(NodeArguments),
     /// Lets closed entities serve again. Never use it after a standby has taken over: both would accept writes
@@ -133,24 +138,6 @@ struct ShowArguments {
     node: NodeArguments,
 }
 
-#[derive(clap::Args)]
-struct RepairArguments {
-    /// The name of the entity.
-    entity: String,
-    /// The key.
-    key: String,
-    /// Do not ask.
-    #[arg(long)]
-    yes: bool,
-    #[command(flatten)]
-    node: NodeArguments,
-}
-
-fn understood<T: DeserializeOwned>(answer: Value) -> Result<T, CliError> {
-    serde_json::from_value(answer)
-        .map_err(|error| CliError::Failed(format!("the answer cannot be read: {error}")))
-}
-
 pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
     let output = &mut std::io::stdout();
     match arguments.command {
@@ -158,9 +145,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Check(arguments) => check::run(arguments, output).await,
         Command::Migrate(arguments) => migrations::migrate(arguments, output).await,
         Command::SetElement { element, value } => {
-            migrations::repair_element(element, Some(given_json("element", &value)?), output).await
+            repair_element(element, Some(given_json("element", &value)?), output).await
         }
-        Command::DeleteElement(element) => migrations::repair_element(element, None, output).await,
+        Command::DeleteElement(element) => repair_element(element, None, output).await,
         Command::Keys(arguments) => keys(arguments, output).await,
         Command::Set { repair: arguments, state } => {
             repair(arguments, Some(given_json("state", &state)?), output).await
@@ -168,6 +155,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
         Command::Typescript { directory } => crate::service::typescript::write(&directory, output),
+        Command::History(arguments) => history::show(arguments, output).await,
+        Command::Call(arguments) => call::run(arguments, output).await,
         Command::Runs(arguments) => runs::list(arguments, output).await,
         Command::Retry(run) => runs::retry(run, output).await,
         Command::Cancel { run, force } => runs::cancel(run, force, output).await,
@@ -322,64 +311,6 @@ async fn largest(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliE
         table.row([(bytes / 1024).to_string(), group.to_string(), entity, key]);
     }
     table.write(output)
-}
-
-fn given_json(what: &str, argument: &str) -> Result<Value, CliError> {
-    let json = match argument.strip_prefix('@') {
-        Some(file) => source::read_text(file.as_ref(), admin::STATE_JSON_BYTES_MAX as u64)?,
-        None => argument.to_owned(),
-    };
-    serde_json::from_str(&json).map_err(|error| CliError::Usage(format!("the {what} is no JSON: {error}")))
-}
-
-/// Sets the state of a key, or deletes it.
-async fn repair(
-    arguments: RepairArguments,
-    state: Option<Value>,
-    output: &mut dyn Write,
-) -> Result<(), CliError> {
-    let RepairArguments { entity, key, yes, node } = arguments;
-    let (route, verb, done) = match state {
-        Some(_) => (admin::SET_KEY, "Replace", "replaced"),
-        None => (admin::DELETE_KEY, "Delete", "deleted"),
-    };
-    let named = format!("{} {key:?}", printable(&entity));
-    let query = query_string(&[("entity", entity), ("key", key)]);
-    let client = node.client()?.for_large_items();
-
-    // The output is the only copy of the old state.
-    let found = client.get(&(admin::KEY.to_owned() + &query)).await?;
-    let before = &found["state"];
-    let shown = match before {
-        Value::Null => format!("{named} has no state"),
-        state if found["collections"].get(0).is_some() => format!(
-            "{named} has the state {}\nThe elements of these collections are lost unless a new state names them: {}",
-            json_line(state),
-            json_line(&found["collections"])
-        ),
-        state => format!("{named} has the state {}", json_line(state)),
-    };
-    if !yes {
-        confirm(&shown, &format!("{verb} it?"))?;
-    } else if !node.json {
-        write_line(output, &shown)?;
-    }
-
-    client.post(&(route.to_owned() + &query), state.map(|state| json!({ "state": state })).as_ref()).await?;
-    write_line(output, &if node.json { json_line(&json!({ "before": before })) } else { done.to_owned() })
-}
-
-fn confirm(facts: &str, question: &str) -> Result<(), CliError> {
-    if !stdin().is_terminal() {
-        return Err(CliError::Usage(format!("{facts}\nnothing was changed; add --yes to do it")));
-    }
-
-    let mut answer = String::new();
-    write!(stderr(), "{facts}\n{question} [y/N] ").map_err(CliError::writing)?;
-    match stdin().read_line(&mut answer).map(|_| answer.trim().to_lowercase()).as_deref() {
-        Ok("y" | "yes") => Ok(()),
-        _ => Err(CliError::Failed("nothing was changed".to_owned())),
-    }
 }
 
 async fn recover(yes: bool, node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {

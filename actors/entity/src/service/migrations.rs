@@ -10,6 +10,7 @@ use crate::service::admin::{STATE_JSON_BYTES_MAX, address_in, consensus, entity_
 use crate::store::rows::KEY_BYTES_MAX;
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
+use ringwork_cli::operate::entities::repair::ELEMENT;
 use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, text};
@@ -21,8 +22,6 @@ use serde_json::{Value, json};
 pub(crate) const MIGRATE: &str = "/admin/entities/migrate";
 /// This names keys, so it needs the permission for backups.
 pub(crate) const MIGRATION: &str = "/admin/backup/entities/migration";
-/// This changes users' data, so it needs the permission for restores.
-pub(crate) const ELEMENT: &str = "/admin/restore/entities/element";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

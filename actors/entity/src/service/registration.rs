@@ -16,6 +16,7 @@ use crate::service::{archive, parts};
 use actix_web::web::ServiceConfig;
 use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
 use ringwork_server::modules::{Module, Modules};
+use ringwork_server::settings::workflows::WorkflowSettings;
 use serde::de::DeserializeOwned;
 use std::any::{Any, TypeId};
 use std::rc::Rc;
@@ -46,6 +47,7 @@ pub(crate) fn kind_of<E: Registered>() -> Kind {
         name,
         present_name,
         version,
+        kept_calls: E::KEPT_CALLS,
         methods: E::METHODS,
         indexes: E::INDEXES,
         set,
@@ -92,7 +94,12 @@ fn with_operations(modules: Modules) -> Modules {
     }
     modules
         .routes(admin::routes)
+        .built_in(|settings| {
+            let keep = Some(settings.section::<WorkflowSettings>().history_keep.duration());
+            Module::hosting(move |builder| builder.with_entities(|it: &mut Registry| it.history_keep = keep))
+        })
         .routes(runs::routes)
+        .routes(super::history::routes)
         .routes(super::migrations::routes)
         .routes(archive::routes)
         .named_command(

@@ -2,7 +2,6 @@
 
 pub(crate) mod index;
 pub(crate) mod plain;
-mod query;
 
 use crate::call::client::{Entities, Key, Request, WITHIN_MAX};
 use crate::call::encoding::{self, arguments_as_written};
@@ -18,8 +17,8 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
 use index::IndexRoute;
-use query::Form;
 use ringwork_core::internal::value;
+use ringwork_http::front::arguments::{Form, from_query as arguments_in_query};
 use ringwork_http::front::guest::Guest;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
@@ -290,7 +289,7 @@ pub(super) fn refuse_unknown_arguments<'a>(
 /// The same for the arguments in a query.
 fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<Vec<u8>, Problem> {
     let with_forms = |forms: &[(&str, Form, bool)]| {
-        let (message, json) = query::arguments::<M>(query, forms)?;
+        let (message, json) = arguments_in_query::<M>(query, forms)?;
         Ok::<_, Problem>(arguments_as_written(&message, json.to_string().as_bytes())?)
     };
     let plain = || {
@@ -381,6 +380,7 @@ async fn carry_out<M: Routed>(
 pub fn describe<E: Registered>(api: &mut Api) {
     admin::describe(api);
     crate::service::runs::describe(api);
+    crate::service::history::describe(api);
     crate::service::migrations::describe(api);
     crate::service::archive::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));

@@ -2,7 +2,6 @@
 
 use crate::call::protocol::{Control, Task};
 use crate::error::EntityError;
-use crate::group::leader::run_status::RunStatus;
 use crate::group::operate::keys;
 use crate::service::admin::{consensus, entity_in, of_a_read};
 use crate::store::rows::{Address, KEY_BYTES_MAX, RUNS, STUCK};
@@ -14,15 +13,9 @@ use ringwork_http::front::input::Query;
 use ringwork_http::front::openapi::{Api, text};
 use ringwork_http::front::problem::quoted;
 use ringwork_http::front::{AppState, Problem, changes, only_get, only_post};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use ringwork_server::operate::runs::{CANCEL, DROP, LIST, RETRY, RunPage};
 use serde_json::{Value, json};
 
-/// It shows users' data, so it needs the permission for backups.
-pub(super) const LIST: &str = "/admin/backup/entities/runs";
-pub(super) const RETRY: &str = "/admin/entities/runs/retry";
-pub(super) const CANCEL: &str = "/admin/entities/runs/cancel";
-pub(super) const DROP: &str = "/admin/entities/runs/drop";
 const CONTROLS: [(&str, Control, &str); 3] = [
     (RETRY, Control::Retry, "Retries a failing or stuck workflow run"),
     (CANCEL, Control::Cancel, "Cancels a run, which can then compensate"),
@@ -30,14 +23,6 @@ const CONTROLS: [(&str, Control, &str); 3] = [
 ];
 const PAGE_KEYS: usize = 100;
 const KEYS_AT_A_TIME: usize = 16;
-
-/// Runs in the order of their keys, without their awaits.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-pub(super) struct RunPage {
-    pub(super) runs: Vec<RunStatus>,
-    /// The value of `after` for the next page; null at the end.
-    pub(super) next: Option<String>,
-}
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     config.service(only_get(LIST, web::get().to(list)));

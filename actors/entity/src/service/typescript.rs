@@ -1,8 +1,7 @@
 //! Generates the client for browsers: a script that runs as it is, and its types.
 
-mod types;
-
 use crate::service::catalog::{OpenEntity, audience};
+use ringwork_http::front::typescript::{comment, declarations, property, type_of};
 use ringwork_server::command::client::{CliError, write_line};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -10,7 +9,6 @@ use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::path::Path;
 use std::sync::OnceLock;
-use types::{comment, declarations, property, type_of};
 
 const SCRIPT: &str = include_str!("typescript/client.js");
 const MESSAGES: &str = include_str!("typescript/messages.js");

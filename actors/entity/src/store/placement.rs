@@ -26,6 +26,9 @@ pub(crate) const ARCHIVE_FEATURE: &str = "entity-archive";
 
 pub(crate) const WORKFLOWS_FEATURE: &str = "entity-workflows";
 
+/// The feature of ended runs and past calls. A leader without it would not erase them when their key is deleted.
+pub(crate) const HISTORY_FEATURE: &str = "entity-history";
+
 /// The feature of [`Locations`]. Nodes with and without it would move a group back and forth.
 pub(crate) const LOCATIONS_FEATURE: &str = "entity-locations";
 

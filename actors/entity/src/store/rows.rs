@@ -222,6 +222,21 @@ impl Address {
         row.starts_with(&self.inner_calls(&[]))
     }
 
+    /// How the rows of the key's past calls begin. See [`super::history`].
+    pub(crate) fn past_calls(&self) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"c", &[]])
+    }
+
+    /// How the rows of its ended runs begin.
+    pub(crate) fn ended_runs(&self) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"r", &[]])
+    }
+
+    /// The trace to which a job or a run belongs.
+    pub(crate) fn trace_of(&self, job: CallId) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"t", &job.ordered()])
+    }
+
     pub(crate) fn message_receipt(&self, id: CallId) -> Bytes {
         join(&[&[MESSAGE_RECEIPT], &id.ordered(), &self.0])
     }

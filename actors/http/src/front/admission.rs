@@ -8,8 +8,9 @@ use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, h
 use super::event_stream;
 use super::guest::Guest;
 use super::origins;
-use super::plain::{Answer, PlainRequest};
+use super::plain::{Answer, PlainRequest, PlainRoutes};
 use super::problem::{OUTCOME, Problem};
+use super::request_span::RequestSpan;
 use super::traffic::outcome_with;
 use super::unread::Unread;
 use super::{access, audit};
@@ -24,8 +25,9 @@ use futures_util::StreamExt;
 use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::time::Moment;
-use ringwork_platform::trace;
+use ringwork_platform::trace::{self, Cause};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -196,6 +198,12 @@ pub async fn admit(
         request.set_payload(Payload::Stream { payload });
     }
 
+    // Probes, scrapes and the dashboard would crowd the traces of the application out.
+    let span = match open || login.is_err() {
+        true => RequestSpan::untraced(id),
+        false => RequestSpan::of_headers(id, request.headers().into()),
+    };
+
     // Browsers send CORS preflight requests without credentials.
     let preflight = origins::preflight(&state, &request).filter(|_| refusal.is_none() || login.is_err());
     let mut response = match refusal {
@@ -213,11 +221,10 @@ pub async fn admit(
         Some(refusal) => refused(&state, request, refusal),
         None if trace::is_on() => {
             let path = request.path().to_owned();
-            Box::pin(trace::follow(id, method.as_str(), &path, next.call(request)))
-                .await?
-                .map_into_boxed_body()
+            let handler = Box::pin(trace::follow(id, method.as_str(), &path, next.call(request)));
+            span.cause().around(handler).await?.map_into_boxed_body()
         }
-        None => next.call(request).await?.map_into_boxed_body(),
+        None => span.cause().around(pin!(next.call(request))).await?.map_into_boxed_body(),
     };
 
     if !response.status().is_success()
@@ -272,6 +279,7 @@ pub async fn admit(
         audit::log(&state, head, status);
     }
 
+    span.end(method.as_str(), || head.match_pattern(), status);
     log_answer(id, &method, head.path(), status, response.headers().get(OUTCOME));
     Ok(response)
 }
@@ -290,6 +298,7 @@ fn log_answer(id: RequestId, method: &Method, path: &str, status: StatusCode, ou
 pub(super) struct PlainAdmission<'a> {
     state: &'a AppState,
     begun: Moment,
+    span: RequestSpan,
     sending: Sending,
     _permit: Permit,
 }
@@ -312,14 +321,28 @@ impl<'a> PlainAdmission<'a> {
         let _permit = state.door.enter()?;
         let serves = !state.core.is_stopping() && state.ready.load(Ordering::Relaxed);
         let may_log_in = request.query.contains(event_stream::TOKEN_PARAMETER);
-        let admitted =
-            || Self { state, begun: state.core.clock.moment(), sending: Sending::of(&state.door), _permit };
+        let admitted = || Self {
+            state,
+            begun: state.core.clock.moment(),
+            span: RequestSpan::of_headers(state.core.next_request(), request.headers),
+            sending: Sending::of(&state.door),
+            _permit,
+        };
         (serves && !may_log_in).then(admitted)
     }
 
+    pub(super) fn cause(&self) -> Cause {
+        self.span.cause()
+    }
+
     /// Keep the result until the answer is written.
-    pub(super) fn end(self, module: &str, request: &PlainRequest<'_>, answer: &mut Answer) -> Sending {
-        let (state, id, status) = (self.state, self.state.core.next_request(), answer.status());
+    pub(super) fn end(
+        self,
+        routes: &dyn PlainRoutes,
+        request: &PlainRequest<'_>,
+        answer: &mut Answer,
+    ) -> Sending {
+        let (state, id, status) = (self.state, self.span.id(), answer.status());
         answer.add("x-request-id", str::from_utf8(&hex_digits(id)).unwrap_or_default());
         if !state.allowed_origins.is_empty() {
             answer.add("vary", "origin");
@@ -329,7 +352,8 @@ impl<'a> PlainAdmission<'a> {
             if let Answer::Response(response) = answer { response.headers().get(OUTCOME) } else { None };
         let outcome = outcome_with(status, || said.is_some_and(|said| said == "unknown"));
         let took = state.core.clock.moment().saturating_sub(self.begun);
-        state.modules.traffic.note_other(module, request.method.as_str(), outcome, took);
+        state.modules.traffic.note_other(routes.module(), request.method.as_str(), outcome, took);
+        self.span.end(request.method.as_str(), || Some(routes.route(request)), status);
         log_answer(id, &request.method, request.path, status, said);
         self.sending
     }

@@ -25,6 +25,9 @@ pub trait PlainRoutes: Send + Sync {
     /// Whether some of its paths begin with this segment.
     fn has_segment(&self, segment: &[u8]) -> bool;
 
+    /// The pattern of the route of a request that it has answered, such as `/orders/{key}/pay`. It names spans.
+    fn route(&self, request: &PlainRequest<'_>) -> String;
+
     /// `None` declines. Nothing may take effect before the future is polled.
     fn answer<'a>(&'a self, request: &'a PlainRequest<'a>) -> Option<LocalBoxFuture<'a, Answer>>;
 }

@@ -16,6 +16,15 @@ impl PlainRoutes for Riak {
         matches!(segment, b"buckets" | b"types" | b"riak")
     }
 
+    fn route(&self, request: &PlainRequest<'_>) -> String {
+        let pattern = match request.path.split('/').nth(1) {
+            Some("types") => "/types/{type}/buckets/{bucket}/keys/{key}",
+            Some("riak") => "/riak/{bucket}/{key}",
+            _ => "/buckets/{bucket}/keys/{key}",
+        };
+        pattern.to_owned()
+    }
+
     fn answer<'a>(&'a self, request: &'a PlainRequest<'a>) -> Option<LocalBoxFuture<'a, Answer>> {
         let Ok(Target::Object(bucket, key)) = Target::of(request.path) else { return None };
         let (head, begun) =

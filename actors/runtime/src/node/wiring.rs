@@ -32,6 +32,7 @@ use ringwork_net::{
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Postbox;
 use ringwork_platform::spawner::spawn;
+use ringwork_platform::trace::Cause;
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -135,8 +136,18 @@ impl Wiring {
 
     fn traced_vnode_request(&self, incoming: &Incoming, respond: Responder) {
         let Some((id, body)) = incoming.body.split_first_chunk() else { return };
-        let id = ringwork_core::ids::RequestId(u64::from_be_bytes(*id));
-        ringwork_platform::trace::within(Some(id), || self.vnode_request(body, respond));
+        let request = Some(ringwork_core::ids::RequestId(u64::from_be_bytes(*id)));
+        Cause { request, trace: None }.within(|| self.vnode_request(body, respond));
+    }
+
+    fn sampled_vnode_request(&self, incoming: &Incoming, respond: Responder) {
+        match codec::decode_front::<Cause>(&incoming.body) {
+            Ok((cause, length)) => cause.within(|| self.vnode_request(&incoming.body[length..], respond)),
+            Err(error) => {
+                self.node.telemetry.requests_unreadable.increment();
+                refuse(respond, format!("the request cannot be read: {error}"));
+            }
+        }
     }
 
     fn vnode_request(&self, body: &[u8], respond: Responder) {
@@ -233,7 +244,7 @@ impl Wiring {
         match family {
             families::JOIN | families::INTRODUCTION => joining::refuse(respond, "other-release", why),
             _ if from.guest => drop(respond),
-            families::VNODE | families::TRACED_VNODE => refuse(respond, why),
+            families::VNODE | families::TRACED_VNODE | families::SAMPLED_VNODE => refuse(respond, why),
             families::COVERAGE => refuse_page(respond, why),
             families::ADMINISTRATION => claimant::refuse(&self.node, respond, "other-release", why),
             families::TREES | families::ROOTS => {
@@ -307,6 +318,9 @@ impl NetworkHandler for Wiring {
             (families::VNODE, Some(respond)) if !from.guest => self.vnode_request(&incoming.body, respond),
             (families::TRACED_VNODE, Some(respond)) if !from.guest => {
                 self.traced_vnode_request(&incoming, respond)
+            }
+            (families::SAMPLED_VNODE, Some(respond)) if !from.guest => {
+                self.sampled_vnode_request(&incoming, respond)
             }
             (families::RELAY, Some(respond)) if !from.guest => {
                 let remaining = incoming.remaining.unwrap_or(DEFAULT_TIMEOUT);

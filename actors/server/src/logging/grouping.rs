@@ -4,16 +4,18 @@
 use super::queue::Queue;
 use super::repeats::{Line, Repeats, Summary};
 use super::style::Style;
+use super::targets::is_of_author;
 use ringwork_platform::locks::locked;
+use ringwork_platform::log_context::SPAN_TARGET;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::field::{Field, Visit};
-use tracing::{Event, Level, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::layer::Context;
+use tracing_subscriber::layer::{Context, Filter};
 
 /// Fields that give the reason for a failure. Digits in them vary between occurrences and are ignored when lines are
 /// compared; other fields identify the subject.
@@ -79,11 +81,30 @@ impl Grouping {
 
 impl<S: Subscriber> Layer<S> for GroupingLayer {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        self.is_written(event)
+    }
+}
+
+/// Beside a program's own layers it applies to the node's lines alone. Those have the fields of a call already, so
+/// they leave its span out.
+impl<S> Filter<S> for GroupingLayer {
+    fn enabled(&self, about: &Metadata<'_>, _: &Context<'_, S>) -> bool {
+        about.target() != SPAN_TARGET
+    }
+
+    fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
+        self.is_written(event)
+    }
+}
+
+impl GroupingLayer {
+    fn is_written(&self, event: &Event<'_>) -> bool {
+        // Debugging needs every line, and so does an audit. An author's equal lines may be about different keys.
         let about = event.metadata();
-        // Debug and trace lines are never grouped, because debugging needs every line. Neither are audit lines.
-        if *about.level() > Level::INFO || about.target() == AUDIT {
+        if *about.level() > Level::INFO || about.target() == AUDIT || is_of_author(about.target()) {
             return true;
         }
+
         // Format before locking: if formatting a value panics, the same thread logs the panic.
         let mut contents = Contents::default();
         event.record(&mut contents);

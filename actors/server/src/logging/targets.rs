@@ -22,6 +22,43 @@ const NAMES: [(&str, &str); 15] = [
     ("ringwork_entity", "ringwork_entity::service"),
 ];
 
+/// The crates of ringwork, each without the prefix `ringwork_`.
+const OWN_CRATES: [&str; 22] = [
+    "bench",
+    "chat",
+    "chat_service",
+    "cli",
+    "cluster",
+    "core",
+    "entity",
+    "http",
+    "index",
+    "kv",
+    "kv_service",
+    "net",
+    "node",
+    "platform",
+    "replication",
+    "ring",
+    "runtime",
+    "search",
+    "search_service",
+    "server",
+    "signals",
+    "store",
+];
+/// How the names of the libraries begin that log on behalf of a node. `log` stands for all that use that older crate.
+const LIBRARIES: [&str; 8] = ["actix", "awc", "foca", "h2", "hyper", "log", "opentelemetry", "reqwest"];
+
+/// Whether a line comes from the program's own code, or from a library that only this code uses.
+pub(super) fn is_of_author(target: &str) -> bool {
+    let name = target.split(':').next().unwrap_or_default();
+    let family = name.split(['_', '-']).next().unwrap_or_default();
+    let is_own =
+        name == "ringwork" || name.strip_prefix("ringwork_").is_some_and(|rest| OWN_CRATES.contains(&rest));
+    !is_own && (!LIBRARIES.contains(&family) || family == "log" && name != "log")
+}
+
 /// The name for a module path.
 pub(super) fn name_of(path: &str) -> Cow<'_, str> {
     let renamed = NAMES.iter().find_map(|(name, start)| {
@@ -88,6 +125,18 @@ mod tests {
             with_name(line("ringwork_store").as_bytes()),
             line("ringwork_runtime::storage").as_bytes()
         );
+    }
+
+    #[test]
+    fn an_authors_lines_are_recognized() {
+        for target in ["shop", "shop::orders", "ringwork_shop", "log_shipper", "sqlx::query"] {
+            assert!(is_of_author(target), "{target}");
+        }
+        for target in
+            ["ringwork::audit", "ringwork_entity::group", "actix_http::h1", "opentelemetry-otlp", "log"]
+        {
+            assert!(!is_of_author(target), "{target}");
+        }
     }
 
     #[test]

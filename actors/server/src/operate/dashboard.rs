@@ -33,6 +33,7 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
         include_str!("dashboard/member.js"),
         include_str!("dashboard/ring.js"),
         include_str!("dashboard/changes.js"),
+        include_str!("dashboard/activity.js"),
         &of_views(|view| format!("{{\n{}\n}}\n", view.script)),
         include_str!("dashboard/main.js"),
     ]

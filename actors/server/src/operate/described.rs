@@ -3,7 +3,7 @@
 use super::admin::{self, handoff, revocation, setting, user};
 use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{compact, health, history, outbox, overview, programs, quarantine, safety};
+use super::{activity, compact, health, history, outbox, overview, programs, quarantine, safety};
 use ringwork_cluster::backup::PAGE_BYTES_MAX;
 use ringwork_cluster::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
@@ -46,6 +46,10 @@ fn monitoring(api: &mut Api) {
     api.route("GET /admin/history", "The load of a member in the last hour")
         .query("node", serde_json::json!({ "type": "string" }), "Its name; by default this node")
         .answers::<history::History>(200);
+    api.route(&format!("GET {}", activity::METHODS), "The rates and latencies of methods, steps and effects")
+        .answers::<activity::Methods>(200);
+    api.route(&format!("GET {}", activity::BUSIEST), "The keys with the most calls")
+        .answers::<activity::BusiestKeys>(200);
 
     api.route("GET /admin/settings", "The run-time settings").answers::<setting::AllSettings>(200);
     api.route("GET /admin/settings/{key}", "One of them").answers::<ClusterSetting>(200);

@@ -19,6 +19,7 @@ pub(super) async fn answer(state: web::Data<AppState>) -> HttpResponse {
 pub(crate) fn of(state: &AppState) -> Metrics {
     let (mut metrics, core) = (Metrics::default(), &state.core);
     state.modules.traffic.add_metrics(&mut metrics);
+    core.modules.activity.add_metrics(&mut metrics);
     add_cluster(state, &mut metrics);
     super::automation::add_metrics(state, &mut metrics);
     add_resources(state, &mut metrics);
@@ -37,6 +38,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
         .set(core.entries_unreadable());
     core.entity_hooks().inspect(|hooks| hooks.health.add_metrics(&mut metrics));
     crate::logging::add_metrics(&mut metrics);
+    crate::traces::add_metrics(&mut metrics);
     state.modules.metrics.iter().for_each(|metric| metric.add_to(&mut metrics));
     metrics
 }

@@ -36,13 +36,13 @@ const ZONES: [(&str, i8); 15] = [
 /// The end of the year 9999, beyond which RFC 3339 has no times.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
-pub(super) fn time(ms: u64) -> String {
+pub(crate) fn time(ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs((ms / 1000).min(SECONDS_MAX)))
         .to_string()
 }
 
 /// Returns milliseconds since 1970. A fraction of a second is dropped.
-pub(super) fn parse_time(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
     let text = text.trim().to_ascii_uppercase();
     let seconds = match text.strip_prefix('@') {
         Some(seconds) => seconds.parse().ok(),

@@ -98,6 +98,7 @@ impl<A: ActorModule> Dispatcher<A> {
                 waker.wake_by_ref();
                 return Poll::Pending;
             }
+            let _entered = suspended.called.cause.enter();
             let _mark = suspended.called.mark::<A>(&key);
             suspended.reply.as_mut().poll(actor, ctx, &mut std::task::Context::from_waker(&waker))
         };

@@ -40,7 +40,13 @@ impl<A: ActorModule> Dispatcher<A> {
             Arc::new(self.share(&CallHead::new(key.as_bytes(), Default::default(), Mode::First, id, 0)));
         let answer = Answer::new(self.inbox.place.partition, Handled::Unknown);
         self.commit(
-            Open { shared, mode: Mode::First, answer, awaited: self.inbox.place.unasked() },
+            Open {
+                shared,
+                mode: Mode::First,
+                answer,
+                awaited: self.inbox.place.unasked(),
+                measurement: None,
+            },
             Handled::Done(Blob::default()),
             actor,
         );
@@ -48,7 +54,7 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// Has the vnode store what a call has changed, and reply.
     pub(super) fn commit(&self, open: Open<A>, handled: Handled, actor: &mut A) {
-        let Open { shared, mode, mut answer, mut awaited } = open;
+        let Open { shared, mode, mut answer, mut awaited, .. } = open;
         answer.handled = handled;
         let Some(changes) = shared.changes().take() else {
             return awaited.finish(EntriesCommand::reply(answer));
@@ -69,7 +75,7 @@ impl<A: ActorModule> Dispatcher<A> {
         }
         // A handler without a reply may have done only a part of its work.
         if !matches!(answer.handled, Handled::Done(_)) {
-            return self.undo(Open { shared, mode, answer, awaited }, actor);
+            return self.undo(Open { shared, mode, answer, awaited, measurement: None }, actor);
         }
 
         let mut items: Vec<_> = jobs.into_values().map(Stored::of_job).collect();
@@ -169,7 +175,7 @@ impl<A: ActorModule> Dispatcher<A> {
     }
 
     /// Takes back the changes of a call, and replies. The vnode sends the actor the entries as they were.
-    fn undo(&self, Open { shared, mode, answer, awaited }: Open<A>, actor: &mut A) {
+    fn undo(&self, Open { shared, mode, answer, awaited, .. }: Open<A>, actor: &mut A) {
         let text = String::from_utf8_lossy(&shared.key);
         let mut restore = Vec::<Blob>::new();
         for (id, _) in self.find_changes(&shared.key, Vec::new(), actor).0 {

@@ -18,6 +18,7 @@ use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Later, Postbox, Posted};
 use ringwork_platform::time::Moment;
+use ringwork_platform::trace::Cause;
 use std::sync::{Arc, Mutex, Weak};
 
 /// How many times changes follow a partition that has moved.
@@ -89,6 +90,7 @@ impl<V: Vnode> Place<V> {
         PendingCall {
             place: self.clone(),
             asked: None,
+            arrived: Moment::ZERO,
             deadline: Moment::MAX,
             sync: false,
             reads: None,
@@ -120,6 +122,8 @@ pub(crate) struct PendingCall<V: Vnode> {
     place: Place<V>,
     /// The role and ownership of the request, and whether the replica was complete when it arrived.
     asked: Option<(Asked, bool)>,
+    /// When the vnode has passed the request on.
+    pub(crate) arrived: Moment,
     deadline: Moment,
     sync: bool,
     reads: Option<Complete>,
@@ -132,6 +136,10 @@ pub(crate) struct PendingCall<V: Vnode> {
 impl<V: Vnode> PendingCall<V> {
     pub(crate) fn is_expired(&self) -> bool {
         self.place.service.node.clock.moment() > self.deadline
+    }
+
+    pub(crate) fn cause(&self) -> Cause {
+        self.reply.cause()
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -274,6 +282,7 @@ impl<V: Vnode> RunningVnode<V> {
             let awaited = PendingCall {
                 place,
                 asked: Some((asked, is_complete)),
+                arrived: self.service.node.clock.moment(),
                 deadline,
                 sync,
                 reads,

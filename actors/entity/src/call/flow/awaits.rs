@@ -12,6 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, ATTEMPTS_MAX};
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::log_context;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -242,7 +243,7 @@ impl Claim<'_> {
             let mut running = journal.host.step(&name, id, within, work(id));
             let marked = poll_fn(|context| {
                 journal.current_step.set(Some(self.place));
-                let polled = running.as_mut().poll(context);
+                let polled = log_context::within_step(&name, || running.as_mut().poll(context));
                 journal.current_step.set(None);
                 polled
             });

@@ -7,6 +7,7 @@ use crate::store::runs::{AwaitKind, Run};
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::problem::quoted;
+use ringwork_platform::log_context;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -123,6 +124,9 @@ impl Execution {
         let (waker, mut polls) = (self.waker(), 0);
         while let Some(function) = self.function.as_mut().filter(|_| polls < POLLS_MAX) {
             self.signal.is_woken.store(false, SeqCst);
+
+            // Up to its first open await, the function only repeats what it has done and logged before.
+            let _muted = (!self.journal.progress.borrow().has_replayed).then(log_context::mute);
             if function.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
                 return Poll::Ready(());
             }

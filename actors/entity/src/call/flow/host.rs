@@ -13,6 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Action;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::activity::{Kind, Subject};
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -73,6 +74,7 @@ pub(crate) struct NodeHost {
     pub(crate) caller: Arc<Caller>,
     pub(crate) address: Address,
     pub(crate) run: CallId,
+    pub(crate) workflow: String,
     pub(crate) shared: SharedValues,
     pub(crate) elements: Rc<View>,
     /// The leader renews it before the run's next turn.
@@ -138,7 +140,7 @@ impl Host for NodeHost {
                 body,
                 id.map_or(Identity::Read, |id| Identity::Awaited(id, own_run)),
             );
-            self.caller.run(group, Task::Call(call), WITHIN_MAX).await
+            self.caller.run(group, Task::Call(call.in_present_cause()), WITHIN_MAX).await
         })
     }
 
@@ -149,9 +151,19 @@ impl Host for NodeHost {
             return Box::pin(async move { stubs(name, id) });
         }
 
+        let node = &self.caller.node;
+        let ready_at = node.clock.moment();
         Box::pin(async move {
             self.has_begun_step.set(true);
-            timeout(within, work).await.map_err(|_| format!("it has not ended within {within:?}"))?
+            let work = async {
+                timeout(within, work).await.map_err(|_| format!("it has not ended within {within:?}"))?
+            };
+
+            // The steps of a loop, such as `remind/3`, are measured together.
+            let name = format!("{}/{}", self.workflow, name.split('/').next().unwrap_or_default());
+            let (module, key) = self.address.parts();
+            let subject = Subject { kind: Kind::Step, module, name: &name, key: key.as_bytes() };
+            node.modules.activity.attempt(subject, ready_at, &node.clock, work).await
         })
     }
 }

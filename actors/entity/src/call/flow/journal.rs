@@ -96,7 +96,7 @@ impl Journal {
         let mut progress = Progress::default();
         progress.places.reserve(records.len());
         records.into_iter().for_each(|(name, record)| _ = progress.add(name, record));
-        progress.has_replayed = progress.ended == 0;
+        progress.has_replayed = progress.entries.is_empty();
 
         let ((mistake, current_step), turns) = (Default::default(), Semaphore::new(ATTEMPTS_AT_A_TIME));
         Rc::new(Self { host, run: run.into(), progress: progress.into(), mistake, current_step, turns })

@@ -4,7 +4,7 @@ use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
 use crate::call::known_locations::usable_locations;
 use crate::call::method::{HIDDEN, Kind};
-use crate::call::protocol::{Answer, Identity, Lags, ReplyTo, encode_with_cut, split_cut};
+use crate::call::protocol::{Answer, Identity, Lags, ReplyTo, Request, encode_with_cut, split_cut};
 use crate::error::EntityError;
 use crate::group::leader;
 use crate::group::leader::Background;
@@ -98,7 +98,7 @@ impl Messages for Consensus {
             }
             Some(respond) => {
                 let ((cut, request), own_cut) = (split_cut(&body), self.local.caller.cut.clone());
-                codec::decode(request).map(|request| {
+                Request::decode(request).map(|request| {
                     own_cut.raise(cut);
                     let reply = move |answer| {
                         drop(

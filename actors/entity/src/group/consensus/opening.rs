@@ -23,11 +23,13 @@ use ringwork_core::module::store::{KeyRange, KeyspaceId, Store, StoreError, Writ
 use ringwork_core::mutant as disk_mutant;
 use ringwork_core::wire::Wire;
 use ringwork_platform::locks::locked;
+use ringwork_server::settings::workflows::WorkflowSettings;
 use ringwork_store::groups::is_of_groups;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 /// In the node's own keyspace, because it is needed before the groups exist.
 const DISK_KEY: &[u8] = b"groups.disk";
@@ -46,6 +48,8 @@ pub(super) type Failure = Box<dyn Error + Send + Sync>;
 pub(crate) struct Registry {
     pub(crate) entities: Vec<Kind>,
     pub(crate) shared: Vec<MakeShared>,
+    /// `None` in a node that has no settings.
+    pub(crate) history_keep: Option<Duration>,
 }
 
 impl EntityBuilder for Registry {
@@ -56,6 +60,7 @@ impl EntityBuilder for Registry {
             placement::WORKFLOWS_FEATURE,
             placement::ARCHIVE_FEATURE,
             placement::LOCATIONS_FEATURE,
+            placement::HISTORY_FEATURE,
         ]
         .into_iter();
         let known = known.filter(|_| !planted(Mutant::HideCollectionsFeature)).map(str::to_owned);
@@ -103,6 +108,9 @@ impl EntityBuilder for Registry {
                 submitting: Default::default(),
                 snapshots: Default::default(),
                 counters: Default::default(),
+                history_keep: self
+                    .history_keep
+                    .unwrap_or_else(|| WorkflowSettings::default().history_keep.duration()),
                 scrub_interval,
                 scrub_bytes_per_second: scrub_bytes_per_second.max(1),
                 compared_at: Default::default(),

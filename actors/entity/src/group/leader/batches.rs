@@ -22,13 +22,16 @@ pub(super) struct Batch {
 }
 
 impl Leader {
-    pub(super) fn take_batch(&mut self, calls: Vec<Call>, deadline: Moment, reply: ReplyTo) {
+    pub(super) fn take_batch(&mut self, calls: Vec<Call>, arrived: Moment, deadline: Moment, reply: ReplyTo) {
         let bytes = calls.iter().skip(1).map(|call| size_of::<Call>() + call.arguments.len()).sum();
         let mut later = calls.into_iter();
         let Some(call) = later.next() else { return };
 
         let batch = Batch { later, delivered: 0, until: None, bytes };
-        self.call(Invocation { call, deadline, reply, batch: Some(Box::new(batch)) });
+        self.call(Invocation {
+            batch: Some(Box::new(batch)),
+            ..Invocation::new(call, arrived, deadline, reply)
+        });
         self.run_next_messages();
     }
 

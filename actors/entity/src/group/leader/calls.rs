@@ -21,10 +21,12 @@ use futures_util::FutureExt;
 use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::activity::Measurement;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -43,9 +45,17 @@ pub(super) struct Invocation {
     pub(super) reply: ReplyTo,
     /// For an ordered message. The reply is that of its whole batch.
     pub(super) batch: Option<Box<Batch>>,
+    /// When this node has received it, or when its timer has become due.
+    pub(super) arrived: Moment,
+    /// It is set while the method runs.
+    pub(super) measurement: Option<Measurement>,
 }
 
 impl Invocation {
+    pub(super) fn new(call: Call, arrived: Moment, deadline: Moment, reply: ReplyTo) -> Self {
+        Self { call, deadline, reply, batch: None, arrived, measurement: None }
+    }
+
     fn bytes(&self) -> usize {
         self.call.arguments.len() + 1024 + self.batch.as_ref().map_or(0, |batch| batch.bytes)
     }
@@ -157,8 +167,9 @@ impl Leader {
         // No other call of the key comes between the guard and the method.
         let begun = self.now();
         if call.visit.is_some()
-            && let Some(answer) = self.receive_guests(call, method, permit).transpose()
+            && let Some(answer) = call.cause.within(|| self.receive_guests(call, method, permit)).transpose()
         {
+            self.record_watched_read(&invocation, begun, &answer);
             self.pause_if_slow(&call.address, begun);
             self.count_failure(&call.address, answer.as_ref().err());
             return self.answer(invocation, answer);
@@ -167,7 +178,9 @@ impl Leader {
             return self.lock(invocation, method, permit);
         }
 
-        let outcome = self.run_plain(call, method, permit);
+        invocation.begin_measurement(begun);
+        let call = &invocation.call;
+        let outcome = call.cause.within(|| self.run_plain(call, method, permit));
         self.pause_if_slow(&call.address, begun);
         self.finish(invocation, outcome, None);
     }
@@ -289,6 +302,10 @@ impl Leader {
     }
 
     pub(super) fn begin(&mut self, address: Address) {
+        let now = self.now();
+        let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get_mut(&address) else { return };
+        holder.invocation.begin_measurement(now);
+
         let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get(&address) else { return };
         let Holder { invocation: Invocation { ref call, .. }, method, permit, .. } = *holder;
         let begun =
@@ -303,9 +320,13 @@ impl Leader {
             return;
         };
         holder.origin = origin;
+        let cause = holder.invocation.call.cause;
         *task = Some(Background::spawn(async move {
-            let running = permit.run_async(&address, running);
-            let outcome = tokio::time::timeout(METHOD_WITHIN, running).await.unwrap_or_else(|_| {
+            let ended = {
+                let running = pin!(permit.run_async(&address, running));
+                tokio::time::timeout(METHOD_WITHIN, cause.around(running)).await
+            };
+            let outcome = ended.unwrap_or_else(|_| {
                 let name = method.name;
                 Err(EntityError::Failed(format!("the method {name} has taken more than {METHOD_WITHIN:?}")))
             });
@@ -360,7 +381,14 @@ impl Leader {
         }
     }
 
-    fn finish(&mut self, invocation: Invocation, outcome: Result<Outcome, Fault>, origin: Option<&Origin>) {
+    fn finish(
+        &mut self,
+        mut invocation: Invocation,
+        outcome: Result<Outcome, Fault>,
+        origin: Option<&Origin>,
+    ) {
+        let ended = self.now();
+        let is_declined = outcome.as_ref().is_ok_and(|outcome| outcome.is_error);
         let changes_key =
             outcome.as_ref().is_ok_and(|outcome| outcome.state.is_some() || outcome.effects.deletes);
         let answer = outcome.and_then(|outcome| {
@@ -384,6 +412,7 @@ impl Leader {
             _ => {}
         }
         self.count_failure(address, answer.as_ref().err());
+        self.end_measurement(&mut invocation, ended, is_declined, &answer);
         self.answer(invocation, answer);
     }
 

@@ -15,7 +15,7 @@ use crate::call::flow::journal::Journal;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
-use crate::store::runs::{AwaitKind, Run, workflow_of};
+use crate::store::runs::{AwaitKind, Run, name_of, workflow_of};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -24,7 +24,9 @@ use ringwork_core::internal::shares::{Account, Accounts};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{ATTEMPTS_MAX, Job};
 use ringwork_core::wire::stored;
+use ringwork_platform::log_context;
 use ringwork_platform::time::Moment;
+use ringwork_platform::trace::Cause;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -65,6 +67,9 @@ struct Active {
     number: u64,
     job: Job,
     accounts: Accounts,
+    /// These two are for the log and the trace.
+    name: Rc<str>,
+    cause: Cause,
     host: Rc<NodeHost>,
     /// `None` before its first turn.
     execution: Option<(Execution, &'static Workflow, u64)>,
@@ -129,7 +134,9 @@ impl Leader {
         }
         self.jobs.run_shares.take(&accounts)?;
 
+        let cause = self.cause_of(&address, id);
         let host = Rc::new(NodeHost {
+            workflow: workflow_of(&job).unwrap_or_default().to_owned(),
             caller: self.local.caller.clone(),
             address,
             run: id,
@@ -144,6 +151,8 @@ impl Leader {
         let (execution, has_changed, is_ready, commits, commits_ended, alarm) = Default::default();
         let active = Active {
             number,
+            name: name_of(&job).into(),
+            cause,
             job,
             accounts,
             host,
@@ -318,7 +327,8 @@ impl Leader {
 
         // The end of the execution runs the author's destructors, so it needs the permit, too.
         let journal = execution.journal.clone();
-        let (turn, waits) = permit.run(address, || {
+        let (name, cause) = (active.name.clone(), active.cause);
+        let take_turn = || {
             let turn = execution.turn(changed, active.commits_ended);
             let waits = execution.waits();
             match turn {
@@ -329,10 +339,12 @@ impl Leader {
                 }
             }
             (turn, waits)
-        });
+        };
+        let (turn, waits) =
+            cause.within(|| log_context::within_run(&name, || permit.run(address, take_turn)));
 
         if let Turn::Ended = turn {
-            return self.end_run(address, &journal).map(|()| false);
+            return self.end_run(address, &journal, workflow).map(|()| false);
         }
         self.store_records(address, &journal, workflow)?;
         match turn {
@@ -433,7 +445,12 @@ impl Leader {
         Ok(false)
     }
 
-    fn end_run(&mut self, address: &Address, journal: &Journal) -> Result<(), EntityError> {
+    fn end_run(
+        &mut self,
+        address: &Address,
+        journal: &Journal,
+        workflow: &Workflow,
+    ) -> Result<(), EntityError> {
         let (run, entries) = (journal.run.borrow(), &journal.progress.borrow().entries);
         let mut changes = match entries.len() <= REMOVED_RECORDS_MAX {
             true => entries
@@ -442,6 +459,8 @@ impl Leader {
                 .collect(),
             false => Changes::from([(address.garbage(run.collection()), Some(Bytes::new()))]),
         };
+        let records = entries.iter().map(|entry| (&*entry.name, &entry.record)).collect();
+        self.add_ended_run(address, (&run, workflow.name), records, true, &mut changes)?;
         self.remove_run(address, run.id, &mut changes)?;
         self.pending.write(changes);
         self.local.counters.runs_ended.fetch_add(1, Relaxed);

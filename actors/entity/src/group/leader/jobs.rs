@@ -24,6 +24,7 @@ use ringwork_core::module::outbox::{ATTEMPT_WITHIN, ATTEMPTS_MAX, Action, Delive
 use ringwork_core::module::store::KeyRange;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,7 +193,7 @@ impl Jobs {
 pub(crate) async fn deliver(caller: &Arc<Caller>, action: Action, identity: Identity) -> Result<(), String> {
     let address = Address::new(&action.service, &action.key).map_err(|error| error.to_string())?;
     let group = caller.layout().await.map_err(|error| error.to_string())?.group_of(&address);
-    let call = Call::new(address, action.name, action.body, identity);
+    let call = Call::new(address, action.name, action.body, identity).in_present_cause();
     caller.run(group, Task::Call(call), ATTEMPT_WITHIN).await.map(drop).map_err(|error| error.to_string())
 }
 
@@ -496,11 +497,16 @@ impl Leader {
         self.jobs.shares.take(&accounts)?;
         let running = Running { accounts, since: self.now(), _task: None, underway };
 
+        let cause = self.cause_of(&address, id);
+        let due_ms = job.due_ms().unwrap_or(u64::MAX);
+
         if job.is_timer() {
             self.jobs.running.insert(id, running);
             let Action { name: method, body: arguments, .. } = delivery.action;
-            let call = Call::new(address, method, arguments, Identity::Timer(Box::new(job)));
-            self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default(), batch: None });
+            let call =
+                Call { cause, ..Call::new(address, method, arguments, Identity::Timer(Box::new(job))) };
+            let due_at = attempt::moment_of(&self.local.node, due_ms);
+            self.call(Invocation::new(call, due_at, Duration::MAX, ReplyTo::default()));
             return Ok(());
         }
 
@@ -510,12 +516,12 @@ impl Leader {
             let attempted = match batch {
                 Ok(Some(calls)) => Attempted::InBatch(deliver_batch(&local.caller, &job, calls).await),
                 Ok(None) if local.entities.contains_key(delivery.action.service.as_str()) => {
-                    Attempted::Alone(
-                        deliver(&local.caller, delivery.action, Identity::Message(id)).await.map(|()| None),
-                    )
+                    let delivered = pin!(deliver(&local.caller, delivery.action, Identity::Message(id)));
+                    Attempted::Alone(cause.around(delivered).await.map(|()| None))
                 }
                 Ok(None) => {
-                    Attempted::Alone(Box::pin(attempt::run(&local.node, address.entity(), &job)).await)
+                    let attempt = Box::pin(attempt::run(&local.node, address.entity(), &job, due_ms));
+                    Attempted::Alone(cause.around(attempt).await)
                 }
                 Err(error) => Attempted::Alone(Err(error.to_string())),
             };

@@ -145,7 +145,7 @@ impl Leader {
             return Ok(());
         }
         let call = Call::new(address, MIGRATE.to_owned(), arguments, Identity::Call(self.fresh_call_id()));
-        self.call(Invocation { call, deadline: Duration::MAX, reply: ReplyTo::default(), batch: None });
+        self.call(Invocation::new(call, self.now(), Duration::MAX, ReplyTo::default()));
         Ok(())
     }
 

@@ -165,12 +165,7 @@ impl Leader {
             // The call can fail, so the row is compared again.
             self.sessions.compare_at(now + RETRY_AFTER, row.clone());
             match self.presence_call(&row)? {
-                Some(call) => self.call(Invocation {
-                    call,
-                    deadline: Duration::MAX,
-                    reply: ReplyTo::default(),
-                    batch: None,
-                }),
+                Some(call) => self.call(Invocation::new(call, now, Duration::MAX, ReplyTo::default())),
                 None => self.sessions.forget(&row),
             }
         }

@@ -149,9 +149,11 @@ impl Leader {
         let page =
             self.pending.stored.page(&range, knobs::bound("KiB of a batch of messages", BATCH_KIB) * 1024)?;
 
-        let mut calls = vec![call_of(head)?];
+        let caused_call =
+            |job: &Job| call_of(job).map(|call| Call { cause: self.cause_of(address, job.id()), ..call });
+        let mut calls = vec![caused_call(head)?];
         for (_, message) in page.rows {
-            calls.push(call_of(&parse::<Queued>(&message)?.job)?);
+            calls.push(caused_call(&parse::<Queued>(&message)?.job)?);
         }
         Ok(Some(calls))
     }

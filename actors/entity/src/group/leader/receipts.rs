@@ -169,6 +169,11 @@ impl Leader {
             last.inspect(|row| self.receipts.raise_horizon(kind, row, &mut changes));
             self.pending.write(changes);
         }
+
+        // Each run has two rows.
+        if self.sweep_ended_runs(SWEPT_AT_A_TIME_MAX / 2)? {
+            self.receipts.sweep_at = now + SWEEP_EVERY / 1000;
+        }
         Ok(())
     }
 

@@ -5,49 +5,12 @@ use crate::call::state::shown;
 use crate::error::EntityError;
 use crate::store::rows::Address;
 use crate::store::runs::{AwaitKind, Record, Run, workflow_of};
-use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use ringwork_server::operate::runs::{AwaitStatus, RunStatus};
 
 const SHOWN_RESULT_BYTES_MAX: usize = 200;
 
-/// A run of a workflow that has not ended. Times are in milliseconds since 1970.
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct RunStatus {
-    pub(crate) key: String,
-    pub(crate) name: String,
-    #[schemars(with = "String")]
-    pub(crate) id: CallId,
-    pub(crate) workflow: String,
-    /// That of the workflow when the run began.
-    version: u32,
-    pub(crate) started_ms: u64,
-    /// `running`, `queued`, `waiting`, `failing` or `stuck`.
-    pub(crate) state: String,
-    pub(crate) cancelled: bool,
-    /// The first of its open awaits.
-    pub(crate) waits_for: Vec<String>,
-    /// When it goes on at the latest.
-    pub(crate) due_ms: Option<u64>,
-    pub(crate) error: Option<String>,
-    /// The last ones, in their order.
-    pub(crate) awaits: Vec<AwaitStatus>,
-}
-
-/// A step, a call or a wait of a run.
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct AwaitStatus {
-    pub(crate) name: String,
-    pub(crate) kind: String,
-    pub(crate) begun_ms: u64,
-    pub(crate) ended_ms: Option<u64>,
-    pub(crate) failures: u32,
-    /// A short result as JSON, or else its size, the last error, or `cancelled`.
-    pub(crate) outcome: String,
-}
-
-fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec<AwaitStatus> {
+pub(super) fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec<AwaitStatus> {
     records.sort_by_key(|(_, record)| {
         (record.end.as_ref().map_or(usize::MAX, |end| end.number), record.begun_ms)
     });

@@ -157,6 +157,20 @@ impl Leader {
         self.remove_run(address, run.id, changes)
     }
 
+    /// This is an operator's last resort, so records that cannot be read are only left out.
+    fn keep_terminated_run(
+        &self,
+        address: &Address,
+        run: &Run,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let job = self.stored_job(&address.message(run.id))?;
+        let workflow = job.as_ref().and_then(|stored| workflow_of(&stored.job)).unwrap_or_default();
+        let records = self.records(address, run).unwrap_or_default();
+        let records = records.iter().map(|(name, record)| (&**name, record)).collect();
+        self.add_ended_run(address, (run, workflow), records, false, changes)
+    }
+
     /// For a call that changes the state.
     pub(super) fn tell_runs(
         &mut self,
@@ -172,7 +186,10 @@ impl Leader {
             match run.has_condition
                 || run.is_stuck && [SET, PUT, crate::call::method::REPAIR_ELEMENT].contains(&&**method)
             {
-                _ if deletes => self.drop_run(address, &run, changes)?,
+                _ if deletes => {
+                    self.take_trace(address, run.id, changes);
+                    self.drop_run(address, &run, changes)?
+                }
                 true => {
                     let changed_ms = if run.has_condition { self.now_ms() } else { 0 };
                     self.wake_run(address, Run { changed_ms, ..run }, changes)?;
@@ -217,7 +234,10 @@ impl Leader {
                 self.wake_run(address, Run { retries: run.retries.wrapping_add(1), ..run }, &mut changes)?
             }
             Control::Cancel => self.cancel_run(address, &run.name, &mut changes)?,
-            Control::Drop => self.drop_run(address, &run, &mut changes)?,
+            Control::Drop => {
+                self.keep_terminated_run(address, &run, &mut changes)?;
+                self.drop_run(address, &run, &mut changes)?
+            }
         }
         self.pending.write(changes);
         Ok(true)

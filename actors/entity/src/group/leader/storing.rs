@@ -96,15 +96,20 @@ impl Leader {
                 self.keep_state_for_guard(address, &mut changes)?;
             }
             self.remove_timers(address, &mut changes)?;
+            self.erase_history(address, &mut changes)?;
             effects.jobs.retain(|(job, _)| !job.is_timer());
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
             // Before the jobs of the method, which may replace or cancel it.
             self.put_job(address, &self.repeated(job, beat)?, Some(beat), &mut changes)?;
         }
+        if !effects.deletes {
+            self.add_past_call(call, is_error, &mut changes)?;
+        }
         if planted(Mutant::SortMessagesById) {
             effects.jobs.sort_by_key(|(job, _)| job.id());
         }
         for (job, schedule) in effects.jobs {
+            self.pass_trace_on(call, &job, schedule, &mut changes)?;
             self.schedule(call, job, schedule, &mut changes)?;
         }
 

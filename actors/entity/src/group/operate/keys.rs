@@ -5,12 +5,12 @@ use crate::call::inspect::{self, ElementPage, WantedElements};
 use crate::call::method::ELEMENTS;
 use crate::call::protocol::{Call, Identity, Read, Task};
 use crate::error::EntityError;
-use crate::group::leader::run_status::RunStatus;
 use crate::store::disk::{GroupId, parse};
 use crate::store::rows::{self, Address, Collections};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
+use ringwork_server::operate::runs::RunStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -182,6 +182,6 @@ pub(crate) async fn repair(
     arguments: Blob,
 ) -> Result<Blob, EntityError> {
     let (group, identity) = (caller.layout().await?.group_of(&address), Identity::Call(caller.new_id()));
-    let call = Call::new(address, method.to_owned(), arguments, identity);
+    let call = Call::new(address, method.to_owned(), arguments, identity).in_present_cause();
     caller.run(group, Task::Call(call), WITHIN).await
 }

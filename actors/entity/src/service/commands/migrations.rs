@@ -1,13 +1,13 @@
-//! `entities migrate`, `entities set-element` and `entities delete-element`.
+//! `entities migrate`.
 
-use super::{RepairArguments, confirm, understood};
+use super::understood;
 use crate::group::operate::migrations::{FailedKey, Migration};
-use crate::service::migrations::{ELEMENT, MIGRATE, MIGRATION};
+use crate::service::migrations::{MIGRATE, MIGRATION};
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
 use ringwork_server::command::progress::Progress;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::Write;
 use std::time::Duration;
 
@@ -24,17 +24,6 @@ pub(super) struct MigrateArguments {
     no_wait: bool,
     #[command(flatten)]
     node: NodeArguments,
-}
-
-#[derive(clap::Args)]
-pub(super) struct ElementArguments {
-    #[command(flatten)]
-    repair: RepairArguments,
-    /// The field that is the collection.
-    field: String,
-    /// The key in a map, or the number in a log, as 'entities show' prints it.
-    #[arg(allow_negative_numbers = true)]
-    element: String,
 }
 
 /// Such as `rooms, version 2: all keys are converted`.
@@ -126,33 +115,4 @@ pub(super) async fn migrate(arguments: MigrateArguments, output: &mut dyn Write)
     // A closed output must not turn a failure into a success.
     let written = lines.iter().try_for_each(|line| write_line(output, line));
     if migration.keys_failed > 0 { Err(CliError::Failed(summary(&migration))) } else { written }
-}
-
-/// Replaces an element, or deletes it.
-pub(super) async fn repair_element(
-    arguments: ElementArguments,
-    value: Option<Value>,
-    output: &mut dyn Write,
-) -> Result<(), CliError> {
-    let ElementArguments { repair: RepairArguments { entity, key, yes, node }, field, element } = arguments;
-    let (change, question, done) = match value {
-        Some(value) => (json!({ "set": value }), "Replace it?", "replaced"),
-        None => (json!("delete"), "Delete it?", "deleted"),
-    };
-
-    let client = node.client()?.for_large_items();
-    let path = ELEMENT.to_owned() + &query_string(&[("entity", entity), ("key", key)]);
-    let order =
-        |dry_run: bool| json!({ "field": field, "element": element, "change": change, "dry_run": dry_run });
-    if !yes {
-        let answer = client.post(&path, Some(&order(true))).await?;
-        confirm(&format!("the element is {}", json_line(&answer["before"])), question)?;
-    }
-
-    // The output is the only copy of the old element.
-    let answer = client.post(&path, Some(&order(false))).await?;
-    write_line(
-        output,
-        &if node.json { json_line(&answer) } else { format!("{done} {}", json_line(&answer["before"])) },
-    )
 }

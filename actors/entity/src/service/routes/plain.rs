@@ -73,6 +73,10 @@ impl PlainRoutes for Methods {
         segment == self.present_name.as_bytes()
     }
 
+    fn route(&self, request: &PlainRequest<'_>) -> String {
+        super::path(self.present_name, request.path.rsplit('/').next().unwrap_or_default())
+    }
+
     fn answer<'a>(&'a self, request: &'a PlainRequest<'a>) -> Option<LocalBoxFuture<'a, Answer>> {
         let rest = request.path.strip_prefix('/')?.strip_prefix(self.present_name)?.strip_prefix('/')?;
         let (key, method) =

@@ -28,6 +28,8 @@ pub(crate) struct Invocation {
     pub(super) method: String,
     pub(super) arguments: Option<Map<String, Value>>,
     pub(super) idempotency_key: Option<String>,
+    /// As the header of that name.
+    pub(super) traceparent: Option<String>,
     /// The client has no answer yet to an earlier call of this key.
     #[serde(default)]
     pub(super) pipelined: bool,

@@ -13,6 +13,7 @@ use crate::call::topic::Subscriber;
 use crate::group::node_state::NodeState;
 use crate::service::catalog::OpenEntity;
 use crate::service::routes::OpenMethod;
+use crate::service::routes::path;
 use crate::service::typescript;
 use crate::store::rows::Address;
 use actix_http::ws::{CloseCode, OpCode};
@@ -23,6 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::guest::{Guest, OpenCall, Peer};
+use ringwork_http::front::request_span::RequestSpan;
 use ringwork_http::front::websocket::{Incoming, Output, Transport, UNSENT_BYTES_MAX, is_temporary, wrong};
 use ringwork_http::front::{AppState, Problem};
 use ringwork_http::visitors::Visitor;
@@ -30,6 +32,7 @@ use ringwork_http::visitors::quota::Place;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -64,6 +67,7 @@ struct Waiting {
     id: u64,
     prepared: Prepared,
     counted: OpenCall,
+    span: RequestSpan,
 }
 
 struct Subscribed {
@@ -302,7 +306,11 @@ impl Session {
                 self.subscribe(id, subscription.await?, None)?;
             }
             (
-                Message::Watch(asked @ Invocation { id, idempotency_key: None, pipelined: false, .. }),
+                Message::Watch(
+                    asked @ Invocation {
+                        id, idempotency_key: None, traceparent: None, pipelined: false, ..
+                    },
+                ),
                 Some(guest),
             ) if text.len() <= WATCH_BYTES_MAX => {
                 let Prepared { request, open, address } =
@@ -316,6 +324,8 @@ impl Session {
             }
 
             (Message::Call(asked @ Invocation { id, pipelined, .. }), Some(guest)) => {
+                let traceparent = asked.traceparent.as_deref().map(str::as_bytes);
+                let span = RequestSpan::begin(self.state.core.next_request(), traceparent);
                 let may_be_repeated =
                     self.targets.is_other_release.then(|| self.targets.address(&asked)).flatten();
                 let prepared =
@@ -334,7 +344,7 @@ impl Session {
                 };
                 let counted =
                     counted.inspect_err(|_| _ = self.interrupted.insert(prepared.address.clone()))?;
-                self.add_call(Waiting { id, prepared, counted });
+                self.add_call(Waiting { id, prepared, counted, span });
             }
         }
         Ok(())
@@ -402,15 +412,17 @@ impl Session {
     }
 
     fn begin_call(&mut self, call: Waiting, behind: VecDeque<Waiting>) {
-        let Waiting { id, prepared: Prepared { address, open, request }, counted } = call;
+        let Waiting { id, prepared: Prepared { address, open, request }, counted, span } = call;
         self.queues.insert(address.clone(), behind);
 
         let (state, writes) = (self.state.clone(), open.method.writes);
         self.tasks.push(Box::pin(async move {
-            let reply =
-                request.encoded_reply().await.map_err(problem_of).and_then(|it| (open.reply_as_json)(&it));
+            let reply = span.cause().around(pin!(request.encoded_reply())).await;
+            let reply = reply.map_err(problem_of).and_then(|it| (open.reply_as_json)(&it));
             let status = reply.as_ref().map_or_else(Problem::status, |_| StatusCode::OK);
-            counted.end(&state, address.entity(), if writes { "POST" } else { "GET" }, status);
+            let verb = if writes { "POST" } else { "GET" };
+            counted.end(&state, address.entity(), verb, status);
+            span.end(verb, || Some(path(address.entity(), open.method.name)), status);
 
             let written_at = (writes && reply.is_ok()).then(|| state.core.clock.moment());
             let result = if writes { reply } else { reply.map_err(Problem::of_a_read) };

@@ -17,6 +17,8 @@ export interface CallOptions {
   timeoutMs?: number;
   /** A random one by default. */
   idempotencyKey?: string;
+  /** Makes the call a part of the page's trace. It has the format of the header of that name. */
+  traceparent?: string;
 }
 
 export interface Method<Arguments, Reply, Declined> {

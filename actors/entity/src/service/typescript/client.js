@@ -406,14 +406,14 @@ class Client {
    * @param {Target} message @param {boolean} writes @param {CallOptions} [options]
    * @returns {Promise<unknown>}
    */
-  call(message, writes, { timeoutMs: chosenMs, idempotencyKey = writes ? randomText() : undefined } = {}) {
+  call(message, writes, { timeoutMs: chosenMs, idempotencyKey = writes ? randomText() : undefined, traceparent } = {}) {
     return new Promise((resolve, reject) => {
       let timeoutMs = chosenMs ?? TIMEOUT_MS;
       if (this.closed) throw new CallError(this.closed);
       if (this.calls >= CALLS_MAX) throw new CallError({ code: "overloaded", detail: `${CALLS_MAX} calls wait already` });
       if (!(timeoutMs > 0 && timeoutMs <= HOUR_MS)) throw new RangeError(`timeoutMs is 1 to ${HOUR_MS}`);
 
-      const text = stringify({ type: "call", ...message, idempotency_key: idempotencyKey });
+      const text = stringify({ type: "call", ...message, idempotency_key: idempotencyKey, traceparent });
       const name = nameOf(message);
       const queue = this.queues.get(name) ?? { calls: new Set(), open: 0, isPaused: false, failures: 0 };
       const expire = () => {

@@ -124,14 +124,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 Ok(request) => request,
                 Err(why) => break 'answered Err(why),
             };
-            let Some((admission, mut work)) =
+            let Some((admission, work)) =
                 PlainAdmission::of(&pipelines.state, &self.exchange, peer, &mut request)
                     .and_then(|it| Some((it, routes.answer(&request)?)))
             else {
                 break 'answered Err(NotPlain::Other);
             };
-            let mut answer = self.while_writing(work.as_mut()).await?;
-            Ok((admission.end(routes.module(), &request, &mut answer), answer))
+            let mut answer = self.while_writing(pin!(admission.cause().around(work))).await?;
+            Ok((admission.end(&**routes, &request, &mut answer), answer))
         };
 
         let later = std::mem::replace(&mut self.buffered, bytes);

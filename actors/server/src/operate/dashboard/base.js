@@ -27,19 +27,19 @@ class Refusal extends Error {
 }
 
 /**
- * Sends a request to this node. A status of 400 or more is thrown.
+ * Sends a request to this node. `json` is a body that is encoded already. A status of 400 or more is thrown.
  * @param {string} path
- * @param {{method?: string, body?: unknown, accept?: string, more?: Record<string, string>, signal?: AbortSignal}} options
+ * @param {{method?: string, body?: unknown, json?: string, accept?: string, more?: Record<string, string>, signal?: AbortSignal}} options
  * @returns {Promise<Response>}
  */
-async function request(path, { method = "GET", body, accept = "application/json", more, signal } = {}) {
+async function request(path, { method = "GET", body, json = JSON.stringify(body), accept = "application/json", more, signal } = {}) {
   const headers = new Headers({ accept, ...more });
   if (authorization) headers.set("authorization", authorization);
-  if (body !== undefined) headers.set("content-type", "application/json");
+  if (json !== undefined) headers.set("content-type", "application/json");
 
   // Without `omit`, the browser would ask for the password itself, and then send it for every page of this node.
   const response = await fetch(ROOT + path, {
-    method, headers, body: JSON.stringify(body), credentials: "omit", cache: "no-store",
+    method, headers, body: json, credentials: "omit", cache: "no-store",
     signal: signal ?? AbortSignal.timeout(REQUEST_WITHIN_MS),
   });
   if (response.status < 400) return response;
@@ -73,6 +73,11 @@ async function get(path, signal) {
  * @param {string} path @param {AbortSignal} signal @returns {Promise<any>}
  */
 async function getExactly(path, signal) {
+  return parseExactly(await (await request(path, { signal })).text());
+}
+
+/** @param {string} json @returns {any} */
+function parseExactly(json) {
   /** @type {(name: string, value: unknown, context?: {source: string}) => unknown} */
   const keepDigits = (_, value, context) => {
     if (typeof value !== "number" || String(value) === context?.source) return value;
@@ -80,7 +85,7 @@ async function getExactly(path, signal) {
     // Older browsers do not pass the text.
     return Math.abs(value) > Number.MAX_SAFE_INTEGER ? `about ${value}` : value;
   };
-  return JSON.parse(await (await request(path, { signal })).text(), keepDigits);
+  return JSON.parse(json, keepDigits);
 }
 
 /** @param {string} path @param {unknown} body @returns {Promise<any>} */
@@ -232,6 +237,18 @@ const viewOpeners = new Map();
 /** @param {string} view @param {string} errors @param {() => Promise<unknown>} action */
 function onOpen(view, errors, action) {
   viewOpeners.set(view, () => attempt(errors, action));
+}
+
+/**
+ * A module's view may put a function here. It gives what opens a key in that view, or null for another module.
+ * @type {{find: (module: string) => Promise<((key: string) => void) | null>}}
+ */
+const keyOpeners = { find: async () => null };
+
+/** @param {number} ms @returns {string} */
+function shortTime(ms) {
+  if (ms >= 120_000) return duration(ms);
+  return ms >= 1000 ? `${amount(ms / 1000)} s` : ms < 0.05 ? "< 0.1 ms" : `${amount(ms)} ms`;
 }
 
 /** @param {number | null | undefined} count @returns {string} */

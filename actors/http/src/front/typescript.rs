@@ -1,6 +1,6 @@
 //! Writes the schemas of schemars as types of TypeScript.
 
-use ringwork_http::percent;
+use crate::percent;
 use serde_json::{Map, Value, json};
 
 const SMALL_INTEGERS: [&str; 6] = ["int8", "int16", "int32", "uint8", "uint16", "uint32"];
@@ -10,7 +10,8 @@ fn is_identifier(name: &str) -> bool {
         && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
 }
 
-pub(super) fn property(name: &str) -> String {
+/// The name of a field, in quotes if it needs them.
+pub fn property(name: &str) -> String {
     if is_identifier(name) { name.to_owned() } else { json!(name).to_string() }
 }
 
@@ -25,11 +26,13 @@ fn type_name(name: &str) -> String {
     format!("_{}", String::from_iter(escaped))
 }
 
-pub(super) fn comment(text: &str) -> String {
+/// A documentation comment on one line.
+pub fn comment(text: &str) -> String {
     format!("/** {} */", text.replace("*/", "*\\/").replace(['\n', '\r'], " "))
 }
 
-pub(super) fn declarations(namespace: &str, definitions: &Map<String, Value>) -> String {
+/// A namespace with a type for each definition.
+pub fn declarations(namespace: &str, definitions: &Map<String, Value>) -> String {
     let lines = definitions.iter().map(|(name, schema)| {
         let about =
             schema["description"].as_str().map(|text| format!("  {}\n", comment(text))).unwrap_or_default();
@@ -51,7 +54,7 @@ fn union(parts: impl Iterator<Item = String>) -> String {
 }
 
 /// `namespace` precedes the names of other types.
-pub(super) fn type_of(schema: &Value, namespace: &str) -> String {
+pub fn type_of(schema: &Value, namespace: &str) -> String {
     let inner = |schema| type_of(schema, namespace);
     let plain = |kind: &Value| of_kind(kind.as_str().unwrap_or_default(), schema, namespace);
 

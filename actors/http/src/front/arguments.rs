@@ -1,9 +1,9 @@
 //! The arguments of a read in a query, and their description. A list of plain values repeats its parameter, as
 //! generated clients do. Anything else that is nested is one parameter with JSON. A text always stays a text.
 
-use ringwork_http::front::Problem;
-use ringwork_http::front::input::Query;
-use ringwork_http::front::problem::quoted;
+use super::Problem;
+use super::input::Query;
+use super::problem::quoted;
 use schemars::SchemaGenerator;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -15,16 +15,20 @@ const REFERENCES_MAX: usize = 16;
 
 /// How an argument is written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Form {
+pub enum Form {
+    /// A number, a text or a boolean.
     Plain,
+    /// A list of those.
     List,
+    /// Anything else.
     Json,
     /// Its type has no schema.
     Open,
 }
 
 impl Form {
-    pub(super) fn of(schema: &Value, generator: &SchemaGenerator) -> Self {
+    /// The form for the schema of an argument.
+    pub fn of(schema: &Value, generator: &SchemaGenerator) -> Self {
         Self::within(schema, generator, REFERENCES_MAX)
     }
 
@@ -51,7 +55,7 @@ impl Form {
     }
 
     /// The schema of the parameter.
-    pub(super) fn described(self, schema: Value) -> Value {
+    pub fn described(self, schema: Value) -> Value {
         match self {
             Self::Plain | Self::List => schema,
             Self::Json => {
@@ -99,7 +103,7 @@ fn argument_of(error: &ArgumentError) -> Option<&str> {
 
 /// Reads the arguments, each with its form and whether it is required. Only their types tell a text from a number, so
 /// the next meaning of a parameter is tried when one does not fit. It also returns the JSON that was read.
-pub(super) fn arguments<M: DeserializeOwned>(
+pub fn from_query<M: DeserializeOwned>(
     query: &Query,
     described: &[(&str, Form, bool)],
 ) -> Result<(M, Value), Problem> {

@@ -1,27 +1,30 @@
 //! The commands for the runs of workflows.
 
+use super::history::{self, EndedFilter};
 use super::understood;
-use crate::group::leader::run_status::RunStatus;
-use crate::service::admin::{self, EntityStatus};
-use crate::service::runs::{CANCEL, DROP, LIST, RETRY, RunPage};
+use crate::operate::backup::times::time;
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
 use ringwork_server::command::table::{Align, Table};
+use ringwork_server::operate::runs::{AwaitStatus, CANCEL, DROP, LIST, RETRY, RunPage, RunStatus};
 use serde_json::json;
 use std::io::Write;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-/// The end of the year 9999.
-const WRITTEN_MS_MAX: u64 = 253_402_300_799_000;
-
+/// The arguments of `entities runs`.
 #[derive(clap::Args)]
-pub(super) struct ListArguments {
+pub struct ListArguments {
     /// Only the runs of this entity.
     entity: Option<String>,
     /// Only stuck runs, which wait for an operator or a deploy.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "ended")]
     stuck: bool,
+    /// List the runs that have ended instead, the latest one first.
+    #[arg(long)]
+    ended: bool,
+    #[command(flatten)]
+    filter: EndedFilter,
     /// The maximum number of runs.
     #[arg(long)]
     limit: Option<usize>,
@@ -29,8 +32,9 @@ pub(super) struct ListArguments {
     node: NodeArguments,
 }
 
+/// Names one run.
 #[derive(clap::Args)]
-pub(super) struct RunArguments {
+pub struct RunArguments {
     /// The name of the entity.
     entity: String,
     /// The key.
@@ -39,10 +43,6 @@ pub(super) struct RunArguments {
     run: String,
     #[command(flatten)]
     node: NodeArguments,
-}
-
-fn time(ms: u64) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms.min(WRITTEN_MS_MAX))).to_string()
 }
 
 fn summary(run: &RunStatus) -> String {
@@ -58,34 +58,42 @@ fn summary(run: &RunStatus) -> String {
     .into()
 }
 
-pub(super) fn show(runs: Vec<RunStatus>, output: &mut dyn Write) -> Result<(), CliError> {
+/// Prints runs with their awaits.
+pub fn show(runs: Vec<RunStatus>, output: &mut dyn Write) -> Result<(), CliError> {
     for run in runs {
         write_line(output, &format!("\n{}", summary(&run)))?;
-        let mut table = Table::new(
-            &["await", "kind", "begun", "took", "failures", "outcome"].map(|it| (it, Align::Left)),
-        );
-        for one in run.awaits {
-            let took = one
-                .ended_ms
-                .map(|ms| humantime::format_duration(Duration::from_millis(ms.saturating_sub(one.begun_ms))));
-            let took = took.map_or_else(|| "-".to_owned(), |took| took.to_string());
-            table.row(
-                [one.name, one.kind, time(one.begun_ms), took, one.failures.to_string(), one.outcome]
-                    .map(|it| printable(&it).into_owned()),
-            );
-        }
-        table.write(output)?;
+        show_awaits(run.awaits, output)?;
     }
     Ok(())
 }
 
-pub(super) async fn list(arguments: ListArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let ListArguments { entity, stuck, limit, node } = arguments;
+pub(super) fn show_awaits(awaits: Vec<AwaitStatus>, output: &mut dyn Write) -> Result<(), CliError> {
+    let mut table =
+        Table::new(&["await", "kind", "begun", "took", "failures", "outcome"].map(|it| (it, Align::Left)));
+    for one in awaits {
+        let took = one
+            .ended_ms
+            .map(|ms| humantime::format_duration(Duration::from_millis(ms.saturating_sub(one.begun_ms))));
+        let took = took.map_or_else(|| "-".to_owned(), |took| took.to_string());
+        table.row(
+            [one.name, one.kind, time(one.begun_ms), took, one.failures.to_string(), one.outcome]
+                .map(|it| printable(&it).into_owned()),
+        );
+    }
+    table.write(output)
+}
+
+/// `entities runs`.
+pub async fn list(arguments: ListArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let ListArguments { entity, stuck, ended, filter, limit, node } = arguments;
     let (client, mut left) = (node.client()?.for_large_items(), limit.unwrap_or(usize::MAX));
     let entities = match entity {
         Some(entity) => vec![entity],
-        None => understood::<EntityStatus>(client.get(admin::STATUS).await?)?.entities,
+        None => understood(client.get("/admin/entities").await?["entities"].take())?,
     };
+    if ended {
+        return history::list_ended(&node, entities, &filter, left, output).await;
+    }
 
     for entity in entities {
         let mut after = None;
@@ -128,15 +136,13 @@ async fn order(
     write_line(output, if node.json { "{}" } else { done })
 }
 
-pub(super) async fn retry(run: RunArguments, output: &mut dyn Write) -> Result<(), CliError> {
+/// `entities retry`.
+pub async fn retry(run: RunArguments, output: &mut dyn Write) -> Result<(), CliError> {
     order(RETRY, run, "it is tried again; 'entities show' has its progress", output).await
 }
 
-pub(super) async fn cancel(
-    run: RunArguments,
-    is_forced: bool,
-    output: &mut dyn Write,
-) -> Result<(), CliError> {
+/// `entities cancel`.
+pub async fn cancel(run: RunArguments, is_forced: bool, output: &mut dyn Write) -> Result<(), CliError> {
     match is_forced {
         true => order(DROP, run, "the run has ended, and has undone nothing", output).await,
         false => {

@@ -1,0 +1,236 @@
+//! Keeps the history of keys: their last calls, and their runs that have ended. Each record is written in the entry of
+//! what it describes, so it is committed exactly if that is.
+
+use super::Leader;
+use super::run_status::last_awaits;
+use crate::call::method::{MIGRATE, is_repair};
+use crate::call::protocol::{Call, FoundRuns, Guest, Identity, RunSearch};
+use crate::error::EntityError;
+use crate::store::disk::{Table, parse};
+use crate::store::history::{self, KeptCalls};
+use crate::store::placement::HISTORY_FEATURE;
+use crate::store::rows::{self, Address, EXPIRY, join};
+use crate::store::runs::{AwaitKind, Record, Run};
+use crate::store::view::Changes;
+use bytes::Bytes;
+use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
+use ringwork_core::wire::{Wire, stored};
+use ringwork_server::operate::runs::{self, EndedRun, KeyHistory, PastCall};
+
+/// A deletion removes all ended runs of its key at once, so their number is bounded.
+const RUNS_OF_A_KEY_MAX: usize = 100;
+const AWAITS_OF_A_RUN_MAX: usize = 100;
+/// A search with a rare outcome goes on in a further request after so many rows.
+const SEARCHED_ROWS_MAX: usize = 10_000;
+
+pub(super) struct History {
+    /// No row of the index of ended runs is before this one; `None` if there is none at all.
+    oldest: Option<Bytes>,
+}
+
+fn index_from(first: Bytes) -> KeyRange {
+    rows::between(first, join(&[&[EXPIRY + 1]]))
+}
+
+impl History {
+    pub(super) fn read(rows: &Table) -> Result<Self, StoreError> {
+        Ok(Self { oldest: rows.keys(&index_from(history::index_at(0)), 1)?.pop() })
+    }
+
+    /// Notes a row that has been stored, also by a restore.
+    pub(super) fn note(&mut self, row: &Bytes) {
+        if history::run_of(row).is_some() && self.oldest.as_ref().is_none_or(|oldest| row < oldest) {
+            self.oldest = Some(row.clone());
+        }
+    }
+}
+
+fn remove_run(row: Bytes, changes: &mut Changes) {
+    changes.extend(history::index_of(&row).into_iter().chain([row]).map(|row| (row, None)));
+}
+
+/// Where a call has come from, and the name of that.
+fn source_of(call: &Call) -> (&'static str, Option<String>) {
+    match (&call.identity, call.guest(), &call.user) {
+        (Identity::Timer(job), ..) => ("timer", job.name().timer()),
+        (Identity::Message(_) | Identity::Foreign(_), ..) => ("message", None),
+        (Identity::Awaited(..), ..) => ("workflow", None),
+        (_, Some(Guest(Some(visitor))), _) => ("visitor", Some(visitor.id().to_owned())),
+        (.., Some(user)) => ("user", Some(user.clone())),
+        _ => ("call", None),
+    }
+}
+
+impl Leader {
+    fn has_history_feature(&self) -> bool {
+        self.local.caller.support(HISTORY_FEATURE).is_ok()
+    }
+
+    /// Adds a write to the history of its key. `changes` have all that it has done.
+    pub(super) fn add_past_call(
+        &self,
+        call: &Call,
+        is_declined: bool,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let address = &call.address;
+        let most = self.local.entities.get(address.entity()).map_or(0, |kind| u64::from(kind.kept_calls));
+        if most == 0 || call.method == MIGRATE || !self.has_history_feature() {
+            return Ok(());
+        }
+
+        // A key without a state is in no list, so nobody would ever delete its history.
+        let has_existed = self.pending.get(&address.state())?.is_some();
+        if !has_existed && !changes.contains_key(&address.state()) {
+            return Ok(());
+        }
+
+        let (source, by) = source_of(call);
+        let method = if is_repair(&call.method) { "(repair by an operator)" } else { &call.method };
+        let past = PastCall {
+            at_ms: self.now_ms(),
+            method: method.to_owned(),
+            source: source.to_owned(),
+            by,
+            declined: is_declined,
+            request: call.cause.request.map(|id| id.to_string()),
+            trace_id: call.cause.trace.map(|trace| trace.trace_id_text()),
+        };
+
+        // A leader of an earlier release leaves the calls of a key that it deletes. The new key must not inherit them.
+        let most = if has_existed { most } else { 1 };
+        let KeptCalls(before) = self.pending.read(&address.past_calls())?.unwrap_or_default();
+        let after = before.start.max((before.end + 1).saturating_sub(most))..before.end + 1;
+        changes.extend((before.start..after.start).map(|number| (history::past_call(address, number), None)));
+        changes.insert(history::past_call(address, before.end), Some(stored(&past)?.into()));
+        changes.insert(address.past_calls(), Some(stored(&KeptCalls(after))?.into()));
+        Ok(())
+    }
+
+    /// The rows of a key's ended runs, the oldest one first.
+    fn ended_runs(&self, address: &Address) -> Result<Vec<Bytes>, StoreError> {
+        let rows = self.pending.candidates(&KeyRange::prefix(&address.ended_runs()), usize::MAX)?;
+        Ok(rows.into_iter().filter(|row| self.pending.unstored(row) != Some(&None)).collect())
+    }
+
+    /// Keeps a run that ends with `changes`. An operator has terminated it unless it `has_returned`.
+    pub(super) fn add_ended_run(
+        &self,
+        address: &Address,
+        (run, workflow): (&Run, &str),
+        records: Vec<(&str, &Record)>,
+        has_returned: bool,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let trace = self.take_trace(address, run.id, changes);
+        if self.local.history_keep.is_zero() || !self.has_history_feature() {
+            return Ok(());
+        }
+
+        let has_given_up = |(_, record): &(&str, &Record)| {
+            record.kind == AwaitKind::Step && record.end.as_ref().is_some_and(|end| end.value.is_none())
+        };
+        let outcome = match () {
+            () if !has_returned => runs::TERMINATED,
+            () if run.is_cancelled => runs::CANCELLED,
+            () if records.iter().any(has_given_up) => runs::STEP_FAILED,
+            () => runs::COMPLETED,
+        };
+        let summary = EndedRun {
+            key: address.key().to_owned(),
+            name: run.name.clone(),
+            workflow: workflow.to_owned(),
+            started_ms: run.started_ms,
+            ended_ms: self.now_ms(),
+            outcome: outcome.to_owned(),
+            trace_id: trace.map(|trace| trace.trace_id_text()),
+            await_count: records.len(),
+            awaits: Vec::new(),
+        };
+
+        let earlier = self.ended_runs(address)?;
+        let excess = (earlier.len() + 1).saturating_sub(RUNS_OF_A_KEY_MAX);
+        earlier.into_iter().take(excess).for_each(|row| remove_run(row, changes));
+
+        let row = history::ended_run(address, summary.ended_ms, run.id);
+        if let Some(index) = history::index_of(&row) {
+            changes.insert(index, Some(stored(&summary)?.into()));
+        }
+        let whole = EndedRun { awaits: last_awaits(records, AWAITS_OF_A_RUN_MAX), ..summary };
+        changes.insert(row, Some(stored(&whole)?.into()));
+        Ok(())
+    }
+
+    /// For the deletion of a key. An earlier program may have kept a history, so it does not ask whether this one does.
+    pub(super) fn erase_history(&self, address: &Address, changes: &mut Changes) -> Result<(), StoreError> {
+        if let Some(KeptCalls(numbers)) = self.pending.read(&address.past_calls())? {
+            changes.extend(numbers.map(|number| (history::past_call(address, number), None)));
+            changes.insert(address.past_calls(), None);
+        }
+        if self.may_have_runs || self.history.oldest.is_some() {
+            self.ended_runs(address)?.into_iter().for_each(|row| remove_run(row, changes));
+        }
+        Ok(())
+    }
+
+    /// Removes up to `most` runs whose time is over. Returns whether more may be due.
+    pub(super) fn sweep_ended_runs(&mut self, most: usize) -> Result<bool, StoreError> {
+        let end = history::index_at(self.now_ms().saturating_sub(self.local.history_keep.as_millis() as u64));
+        let Some(oldest) = self.history.oldest.clone().filter(|oldest| *oldest < end) else {
+            return Ok(false);
+        };
+
+        let mut rows = self.pending.stored.keys(&index_from(oldest), most + 1)?;
+        let due = rows.partition_point(|row| *row < end).min(most);
+        self.history.oldest = rows.get(due).cloned();
+        rows.truncate(due);
+
+        let mut changes = Changes::new();
+        for run in rows.iter().filter_map(|index| history::run_of(index)) {
+            remove_run(Bytes::copy_from_slice(run), &mut changes);
+        }
+        self.pending.write(changes);
+        Ok(due == most)
+    }
+}
+
+fn values_in<T: Wire>(rows: &Table, range: &KeyRange) -> Result<Vec<T>, StoreError> {
+    rows.page(range, usize::MAX)?.rows.iter().map(|(_, value)| parse(value)).collect()
+}
+
+pub(super) fn of_key(rows: &Table, address: &Address) -> Result<KeyHistory, StoreError> {
+    let calls = rows::between(history::past_call(address, 0), history::past_call(address, u64::MAX));
+    let runs = KeyRange::prefix(&address.ended_runs());
+    Ok(KeyHistory { calls: values_in(rows, &calls)?, runs: values_in(rows, &runs)? })
+}
+
+pub(super) fn find(rows: &Table, search: &RunSearch) -> Result<FoundRuns, StoreError> {
+    let is_wanted = |row: &[u8], value: &[u8]| {
+        if Address::of_row(row).is_none_or(|address| address.entity() != search.entity) {
+            return Ok(false);
+        }
+        let EndedRun { workflow, outcome, .. } = parse(value)?;
+        Ok(search.workflow.as_ref().is_none_or(|wanted| *wanted == workflow)
+            && search.outcome.as_ref().is_none_or(|wanted| *wanted == outcome))
+    };
+
+    let range = rows::between(search.first.0.clone(), search.end.0.clone());
+    let mut found = FoundRuns::default();
+    let mut searched = 0;
+    let mut failure = None;
+    rows.scan_in(&range, Direction::Descending, &mut |row, value| {
+        match is_wanted(row, value) {
+            Ok(true) => found.rows.push((row.into(), value.into())),
+            Ok(false) => {}
+            Err(error) => failure = Some(error),
+        }
+
+        searched += 1;
+        if failure.is_none() && found.rows.len() < search.most && searched < SEARCHED_ROWS_MAX {
+            return Flow::Continue(());
+        }
+        found.stopped_at = Some(row.into());
+        Flow::Break(())
+    })?;
+    failure.map_or(Ok(found), Err)
+}

@@ -1,0 +1,141 @@
+//! Sends spans to a receiver with OTLP over HTTP. The library's batch processor has a bounded queue and a thread of its
+//! own, and drops a span if the queue is full. So a receiver that hangs delays no call.
+
+use super::{ENDED, EXPORTED, option, variable};
+use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
+use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanExporter, SpanProcessor};
+use ringwork_core::internal::advice::PROGRAM;
+use ringwork_net::certificates;
+use ringwork_platform::spans::{self, Attribute, Sampling, Span};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::oneshot;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A receiver that hangs must not keep a node from stopping.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+
+static PROCESSOR: OnceLock<BatchSpanProcessor> = OnceLock::new();
+
+/// Counts the spans that the receiver has accepted.
+#[derive(Debug)]
+struct Counting(opentelemetry_otlp::SpanExporter);
+
+impl SpanExporter for Counting {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let count = batch.len() as u64;
+        self.0.export(batch).await.inspect(|()| EXPORTED.add(count))
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
+
+fn trusted_certificates() -> Result<Vec<CertificateDer<'static>>, String> {
+    let Some(path) = option(variable, "CERTIFICATE") else {
+        return Ok(rustls_native_certs::load_native_certs().certs);
+    };
+
+    let found = CertificateDer::pem_file_iter(&path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    match found {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) => Err(format!("OTEL_EXPORTER_OTLP_CERTIFICATE: {path} has no certificate in PEM")),
+        Err(error) => Err(format!("OTEL_EXPORTER_OTLP_CERTIFICATE: {path}: {error}")),
+    }
+}
+
+/// The library reads the endpoint, the headers and the compression from their variables by itself.
+fn exporter() -> Result<Counting, String> {
+    let timeout = match option(variable, "TIMEOUT").map(|text| text.parse()) {
+        None => DEFAULT_TIMEOUT,
+        Some(Ok(ms @ 1..)) => Duration::from_millis(ms),
+        Some(_) => return Err("OTEL_EXPORTER_OTLP_TIMEOUT takes milliseconds, such as 10000".to_owned()),
+    };
+    let encryption = certificates::for_client_that_trusts(trusted_certificates()?);
+    let encryption = Arc::unwrap_or_clone(encryption.map_err(|error| error.to_string())?);
+
+    let client = reqwest::blocking::Client::builder().tls_backend_preconfigured(encryption).timeout(timeout);
+    let client = client.build().map_err(|error| error.to_string())?;
+    let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
+    builder
+        .with_http_client(client)
+        .with_timeout(timeout)
+        .build()
+        .map(Counting)
+        .map_err(|error| error.to_string())
+}
+
+/// Later values replace earlier ones, so the variables take precedence over the names of the program and the node.
+fn resource(node_name: &str) -> Resource {
+    Resource::builder_empty()
+        .with_service_name(PROGRAM.to_string())
+        .with_attribute(KeyValue::new("service.instance.id", node_name.to_owned()))
+        .with_detector(Box::new(TelemetryResourceDetector))
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
+        .build()
+}
+
+fn converted(span: Span, scope: &InstrumentationScope) -> SpanData {
+    let attribute = |(name, value)| match value {
+        Attribute::Text(text) => KeyValue::new(name, text),
+        Attribute::Integer(number) => KeyValue::new(name, number),
+        Attribute::Seconds(seconds) => KeyValue::new(name, seconds),
+    };
+    let trace_id = TraceId::from_bytes(span.context.trace_id);
+    let span_id = SpanId::from(span.context.span_id.get());
+
+    SpanData {
+        span_context: SpanContext::new(trace_id, span_id, TraceFlags::SAMPLED, false, TraceState::NONE),
+        parent_span_id: span.parent.map_or(SpanId::INVALID, |parent| parent.get().into()),
+        parent_span_is_remote: span.is_server && span.parent.is_some(),
+        span_kind: if span.is_server { SpanKind::Server } else { SpanKind::Internal },
+        name: span.name.into(),
+        start_time: UNIX_EPOCH + span.begun,
+        end_time: UNIX_EPOCH + span.ended,
+        attributes: span.attributes.into_iter().map(attribute).collect(),
+        dropped_attributes_count: 0,
+        events: Default::default(),
+        links: Default::default(),
+        status: if span.has_failed { Status::error("") } else { Status::Unset },
+        instrumentation_scope: scope.clone(),
+    }
+}
+
+pub(super) fn start(sampling: Sampling, node_name: &str) -> Result<(), String> {
+    if PROCESSOR.get().is_some() {
+        return Ok(());
+    }
+
+    // The blocking client refuses to be built on a thread of an asynchronous runtime.
+    let exporter = std::thread::scope(|scope| scope.spawn(exporter).join())
+        .unwrap_or_else(|_| Err("its client has panicked".to_owned()))
+        .map_err(|why| format!("traces cannot be exported: {why}"))?;
+    let mut processor = BatchSpanProcessor::builder(exporter).build();
+    processor.set_resource(&resource(node_name));
+
+    let processor = PROCESSOR.get_or_init(|| processor);
+    let scope = InstrumentationScope::builder("ringwork").with_version(env!("CARGO_PKG_VERSION")).build();
+    spans::export_with(sampling, move |span| {
+        ENDED.increment();
+        processor.on_end(converted(span, &scope));
+    });
+    Ok(())
+}
+
+pub(super) async fn flush() {
+    let Some(processor) = PROCESSOR.get() else { return };
+    let (sender, flushed) = oneshot::channel();
+
+    // If the thread cannot start, the sender is dropped, and nothing is waited for.
+    let _ = std::thread::Builder::new().spawn(move || sender.send(processor.force_flush().is_ok()));
+    let _ = tokio::time::timeout(FLUSH_WITHIN, flushed).await;
+}

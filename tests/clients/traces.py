@@ -1,0 +1,235 @@
+"""Receives the traces of real nodes, and decodes them with the classes that OpenTelemetry publishes."""
+
+import collections
+import gzip
+import json
+import sys
+import threading
+import urllib.parse
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from nodes import Connection, Node, Testbed, create_certificates, form, free_address, once, require, wait_until
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+Span = collections.namedtuple("Span", "trace id parent name node attributes has_failed")
+CLIENT_SPAN = "00f067aa0ba902b7"
+SECRET = "an argument that no span may have"
+
+
+def header(trace, flags="01"):
+    return {"traceparent": f"00-{trace}-{CLIENT_SPAN}-{flags}"}
+
+
+class Outside(ThreadingHTTPServer):
+    """The receiver of traces, and the shop's partner."""
+
+    daemon_threads = True
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.spans, self.bodies, self.steps = [], [], []
+        self.may_receive, self.may_ship = threading.Event(), threading.Event()
+        self.may_receive.set()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, *_):
+        """Nodes are killed during their requests."""
+
+    def receive(self, body):
+        self.bodies.append(body)
+        for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
+            node = values(resource.resource.attributes)["service.instance.id"]
+            for span in (span for scope in resource.scope_spans for span in scope.spans):
+                ids = (span.trace_id.hex(), span.span_id.hex(), span.parent_span_id.hex())
+                self.spans.append(Span(*ids, span.name, node, values(span.attributes), span.status.code == 2))
+
+    def of(self, trace):
+        return [span for span in self.spans if span.trace == trace]
+
+    def wait_for(self, trace, names):
+        wanted = collections.Counter(names)
+        wait_until(f"the spans {names}", lambda: wanted <= collections.Counter(span.name for span in self.of(trace)))
+        return self.of(trace)
+
+
+def values(attributes):
+    return {each.key: getattr(each.value, each.value.WhichOneof("value")) for each in attributes}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        if self.path == "/v1/traces":
+            self.server.may_receive.wait()
+            require(self.headers["x-token"] == "a b", "OTEL_EXPORTER_OTLP_HEADERS is not obeyed")
+            self.server.receive(gzip.decompress(body))
+        else:
+            self.server.steps.append((self.path, self.headers["traceparent"]))
+            if self.path == "/ship":
+                self.server.may_ship.wait()
+
+        self.send_response(200)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def cluster(testbed, outside, size, settings=(), **variables):
+    names = [f"n{number + 1}" for number in range(size)]
+    certificates = create_certificates(testbed, "certificates", dict.fromkeys(names, "127.0.0.1"))
+    nodes = [Node(testbed, name, ["cluster.ring_size=12", *settings], certificates=certificates) for name in names]
+    for node in nodes:
+        node.own_environment = {
+            "OTEL_EXPORTER_OTLP_ENDPOINT": outside.url,
+            "OTEL_EXPORTER_OTLP_HEADERS": "x-token=a%20b",
+            "OTEL_EXPORTER_OTLP_COMPRESSION": "gzip",
+            "OTEL_BSP_SCHEDULE_DELAY": "50",
+            **variables,
+        }
+    form(nodes)
+    return nodes
+
+
+def insist(node, path, body, headers):
+    """Repeats a write while a group has no leader."""
+    wait_until(path, lambda: node.ask("POST", path, body, headers | once(path)).ok, pause=0.2)
+
+
+def require_tree(spans):
+    ids = [span.id for span in spans]
+    require(len(set(ids)) == len(ids), f"a span is there twice: {spans}")
+    orphans = [span for span in spans if span.parent not in (*ids, CLIENT_SPAN)]
+    require(not orphans, f"spans without their parent: {orphans}")
+
+
+def an_order_is_one_trace(testbed, outside):
+    nodes = cluster(testbed, outside, 3, [f"module.shop.partner_url={outside.url}"])
+
+    def leader(entity, key):
+        query = f"/admin/backup/entities/key?entity={entity}&key={key}"
+        wait_until("a leader", lambda: nodes[0].ask("GET", query).ok, pause=0.2)
+        return next(node for node in nodes if node.name == nodes[0].json(query)["leader"])
+
+    # The client's node, the leader of the order and the leader of its item are three different ones.
+    killed = leader("orders", "17")
+    item = next(f"tea{number}" for number in range(100) if leader("stock", f"tea{number}") is not killed)
+    entry = next(node for node in nodes if node not in (killed, leader("stock", item)))
+    insist(entry, f"/stock/{item}/add", {"count": 5}, {})
+
+    trace = "4bf92f3577b34da6a3ce929d0e0e4736"
+    insist(entry, "/orders/17/place", {"user": SECRET, "item": item, "count": 1}, header(trace))
+    wait_until("it is reserved", lambda: '"reserved"' in entry.ask("GET", "/orders/17/show").text)
+    insist(entry, "/orders/17/pay", {}, header(trace))
+    before = ["POST /orders/{key}/place", "orders place", "stock reserve", "orders enter", "orders pay", "orders fulfil/charge"]
+    outside.wait_for(trace, before)
+    wait_until("it is shipped", lambda: any(path == "/ship" for path, _ in outside.steps))
+
+    killed.kill()
+    outside.may_ship.set()
+    after = ["orders fulfil/ship", "orders fulfil/invoice", "orders enter", "stock settle"]
+    spans = outside.wait_for(trace, before + after)
+    require_tree(spans)
+    work = collections.Counter(span.name for span in spans if "ringwork.kind" in span.attributes)
+    require(work == collections.Counter(before[1:] + after), f"the spans are {work}")
+    require(len({span.node for span in spans}) == 3, "not all nodes have spans")
+
+    steps = {f"00-{trace}-{span.id}-01" for span in spans if span.attributes.get("ringwork.kind") == "step"}
+    require(steps <= {parent for _, parent in outside.steps}, "the partner has not got the spans of the steps")
+    require(not any(SECRET.encode() in body for body in outside.bodies), "a span has an argument")
+
+    def history():
+        return entry.json("/admin/backup/entities/history?entity=orders&key=17")
+
+    wait_until("the run has ended", lambda: history()["runs"])
+    require({each["trace_id"] for kind in history().values() for each in kind} == {trace}, f"the history is {history()}")
+
+
+def jobs_stay_in_their_trace(testbed, outside):
+    [node] = cluster(testbed, outside, 1, LEDGER_VERSION="parcel", OTEL_TRACES_SAMPLER="parentbased_always_off")
+    node.must("POST", "/parcels/b/weigh", {}, header("b" * 32, "00"))
+    node.must("POST", "/parcels/c/weigh", {}, {"traceparent": "nonsense"})
+    node.must("POST", "/parcels/a/weigh", {}, header("a" * 32))
+    spans = outside.wait_for("a" * 32, ["parcels weigh", "parcels stamp", "parcels stamp", "parcels print"])
+    require_tree(spans)
+    [weigh] = [span for span in spans if span.name == "parcels weigh"]
+    require(sum(span.parent == weigh.id for span in spans) == 3, f"the jobs are not below their method: {spans}")
+
+    # A stop exports what is queued.
+    node.ask("POST", "/parcels/a/stamp", {"count": 13}, header("d" * 32))
+    node.stop()
+    require([span.has_failed for span in outside.of("d" * 32)] == [True, True], f"{outside.of('d' * 32)}")
+    require({span.trace for span in outside.spans} == {"a" * 32, "d" * 32}, "a trace that is not sampled was exported")
+    require(f'"trace_id":"{"a" * 32}"' in node.log.read_text(), "the log does not name the trace")
+
+
+def replicas_have_spans(testbed, outside):
+    first, *_ = cluster(testbed, outside, 3)
+    first.must("POST", "/chat/users/ann/messages", {"from": "bob", "text": SECRET}, header("1" * 32))
+    first.must("PUT", "/buckets/b/keys/k", {"text": SECRET}, header("2" * 32))
+
+    for trace, module in [("1" * 32, "chat"), ("2" * 32, "kv")]:
+        wait_until(
+            f"all replicas of {module} and the request",
+            lambda: len({span.node for span in outside.of(trace) if span.name == f"{module} replica write"}) == 3  # noqa: B023
+            and any(span.parent == CLIENT_SPAN for span in outside.of(trace)),  # noqa: B023
+        )
+    require(not any(SECRET.encode() in body for body in outside.bodies), "a span has a text")
+
+
+def a_hanging_receiver_holds_no_call_up(testbed, outside):
+    """The export lasts for longer than this test, so a call that waited for it would never be answered."""
+    outside.may_receive.clear()
+    limits = {"OTEL_BSP_MAX_QUEUE_SIZE": "100", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE": "50", "OTEL_EXPORTER_OTLP_TIMEOUT": "600000"}
+    [node] = cluster(testbed, outside, 1, LEDGER_VERSION="parcel", **limits)
+    for _ in range(500):
+        node.must("POST", "/parcels/a/sign", {})
+    wait_until("all spans have ended", lambda: "ringwork_spans_total 1000" in node.must("GET", "/metrics").text)
+
+    outside.may_receive.set()
+    node.stop()
+    require(100 <= len(outside.spans) <= 150, f"{len(outside.spans)} spans were kept")
+
+
+def prometheus_scrapes_the_methods(testbed, _):
+    node = Node(testbed, "n1", ["cluster.ring_size=12"])
+    node.own_environment = {"LEDGER_VERSION": "parcel"}
+    node.start()
+    node.must("POST", "/parcels/a/weigh", {})
+
+    address, settings = free_address(), testbed.directory / "prometheus.yml"
+    job = {"job_name": "ringwork", "scrape_interval": "1s", "static_configs": [{"targets": [node.http]}]}
+    settings.write_text(json.dumps({"scrape_configs": [job]}))
+    flags = [f"--config.file={settings}", f"--storage.tsdb.path={testbed.directory}/series", f"--web.listen-address={address}"]
+    testbed.spawn(["prometheus", *flags], testbed.directory / "prometheus.log")
+
+    def has_result(query):
+        answer = Connection(f"http://{address}").ask("GET", "/api/v1/query?" + urllib.parse.urlencode({"query": query}))
+        require(answer.status != 400, f"{query}: {answer}")
+        return answer.ok and answer.json()["data"]["result"]
+
+    wait_until("a scrape", lambda: has_result('ringwork_call_run_seconds_sum{name="weigh"} >= 0.03'), pause=0.3)
+    with open("config/monitoring/grafana.json") as file:
+        queries = [target["expr"] for panel in json.load(file)["panels"] for target in panel["targets"]]
+    for query in (query for query in queries if "ringwork_call" in query):
+        query = query.replace("$job", "ringwork").replace("$__rate_interval", "1m")
+        wait_until(query, lambda: has_result(query), pause=0.3)  # noqa: B023
+
+
+CASES = [
+    (an_order_is_one_trace, "shop"),
+    (jobs_stay_in_their_trace, "ledger"),
+    (replicas_have_spans, "ringwork"),
+    (a_hanging_receiver_holds_no_call_up, "ledger"),
+    (prometheus_scrapes_the_methods, "ledger"),
+]
+
+if __name__ == "__main__":
+    directory, *chosen = sys.argv[1:]
+    for case, program in CASES:
+        if not chosen or case.__name__ in chosen:
+            with Testbed(f"{directory}/{program}") as bed:
+                case(bed, Outside())
+            print(f"ok {case.__name__}", flush=True)

@@ -1,0 +1,97 @@
+//! Entities that log, keep a history, and start each kind of job. For the tests of logs, metrics, history and traces.
+
+use ringwork::entities::*;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Parcel {
+    stamps: u64,
+    is_signed: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Print;
+
+impl Effect for Print {
+    const NAME: &'static str = "print";
+}
+
+#[ringwork::entity("parcels", history = 5)]
+impl Parcel {
+    #[route]
+    fn stamp(&mut self, count: u64) -> Result<u64, String> {
+        tracing::info!("a parcel is stamped");
+        assert!(count != 13, "as asked");
+        self.stamps += Some(count).filter(|count| *count > 0).ok_or("no stamps")?;
+        Ok(self.stamps)
+    }
+
+    #[route]
+    fn label(&self, prefix: String, sizes: Vec<u64>) -> String {
+        format!("{prefix} {sizes:?} {}", self.stamps)
+    }
+
+    /// Starts a message, a timer and an effect.
+    #[route]
+    async fn weigh(&mut self, context: &mut Context) {
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        tracing::info!("a parcel is weighed");
+        self.stamps += 1;
+
+        context.send(Self::to(format!("{}-box", context.key())).stamp(1));
+        context.set_timer("again", Duration::from_millis(100), Self::later().stamp(1));
+        context.start(Print);
+    }
+
+    #[route]
+    fn post(&mut self, context: &mut Context, name: String, is_lost: bool) {
+        self.stamps += 1;
+        context.run(&name, Self::later().deliver(is_lost));
+    }
+
+    #[workflow]
+    async fn deliver(flow: &Flow<Self>, is_lost: bool) -> Result<(), Cancelled> {
+        tracing::info!("a delivery begins");
+        flow.sleep("sort", Duration::from_millis(10)).await?;
+
+        let drive = async |_| {
+            tracing::info!("a parcel is on its way");
+            if is_lost { Err("<b>lost</b>".to_owned()) } else { Ok(7) }
+        };
+        if flow.step(("drive", 1), drive).attempts(1).await.is_ok() {
+            tracing::info!("a parcel waits");
+            flow.until("signature", Duration::from_secs(3600), |parcel| parcel.is_signed).await?;
+        }
+        tracing::info!("a delivery ends");
+        Ok(())
+    }
+
+    #[route]
+    fn sign(&mut self) {
+        self.is_signed = true;
+    }
+
+    #[route]
+    fn discard(&mut self, context: &mut Context) {
+        context.delete();
+    }
+}
+
+/// `LEDGER_LOGGER` adds a layer to the logger, or installs a subscriber in its place.
+pub(crate) fn add(modules: Modules) -> Modules {
+    let modules = modules.entity::<Parcel>().effect(async |Print, _| {
+        tracing::info!("a label is printed");
+        Ok(())
+    });
+    match std::env::var("LEDGER_LOGGER").as_deref() {
+        Ok("layer") => {
+            modules.log_layer(tracing_subscriber::fmt::layer().json().with_writer(std::io::stderr))
+        }
+        Ok("subscriber") => {
+            tracing_subscriber::fmt().json().with_writer(std::io::stderr).init();
+            modules
+        }
+        _ => modules,
+    }
+}
