@@ -4,7 +4,7 @@ WORKDIR /source
 COPY . .
 # The caches keep the compiled dependencies between two builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,id=ringwork-target,target=/source/target \
-    cargo build --profile dist --locked --features s3 --bin ringwork && cp target/dist/ringwork /ringwork
+    cargo build --profile dist --locked --features s3,otel --bin ringwork && cp target/dist/ringwork /ringwork
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/ringwork ringwork \

@@ -129,6 +129,26 @@ data:
             annotations:
               summary: "One request in a hundred to {{ $labels.module }} takes more than a second."
               description: "Look for a node with a slow disk, or without idle CPU."
+          - alert: RingworkCallsFail
+            expr: >-
+              sum by (job, module, kind, name) (rate(ringwork_calls_total{outcome="failed"}[10m]))
+              / sum by (job, module, kind, name) (rate(ringwork_calls_total[10m])) > 0.05
+            for: 15m
+            labels:
+              severity: warning
+            annotations:
+              summary: "The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.module }} fails more than 5 % of the time."
+              description: "The log has the errors. See docs/observability.md."
+          - alert: RingworkMethodSlow
+            expr: >-
+              histogram_quantile(0.99,
+              sum by (job, module, name, le) (rate(ringwork_call_run_seconds_bucket{kind="method"}[5m]))) > 1
+            for: 10m
+            labels:
+              severity: warning
+            annotations:
+              summary: "One call in a hundred of {{ $labels.name }} of {{ $labels.module }} runs for more than a second."
+              description: "Other calls of its key wait meanwhile. Move slow work into a step or an effect."
           - alert: RingworkDiskFull
             expr: ringwork_disk_full == 1
             labels:
@@ -349,7 +369,7 @@ spec:
     metadata:
       labels: {app: ringwork-prometheus}
       annotations:
-        checksum/config: "da2876f42c779c7d34b0594c01539bd3b4c1d4fad8119a056b200cfc7c93b7f5"
+        checksum/config: "dabef422a07a776d00fbe0f96529e4894059e13826e9a30076962cc78aea404d"
     spec:
       automountServiceAccountToken: false
       # Kubernetes would set variables such as RINGWORK_PORT for the services.

@@ -90,6 +90,7 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
         "security.secret",
         "security.host_names",
         "security.certificate_lifetime",
+        "workflows.history_keep",
     ]
     .into_iter()
     .chain(keys().map(|key| key.name).filter(|name| name.contains("visitors")))
@@ -436,7 +437,9 @@ fn ends(kind: Kind) -> (Vec<String>, Vec<String>) {
         ),
         Kind::Span { min, max } | Kind::Age { min, max } => (
             vec![min.to_string(), max.to_string()],
-            [milliseconds(min) - 1, milliseconds(max) + 1].map(|n| Span::from_millis(n).to_string()).to_vec(),
+            (milliseconds(min).checked_sub(1).into_iter().chain([milliseconds(max) + 1]))
+                .map(|n| Span::from_millis(n).to_string())
+                .collect(),
         ),
         Kind::Size { min, max } => (
             vec![min.to_string(), max.to_string()],

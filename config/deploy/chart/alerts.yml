@@ -78,6 +78,26 @@ groups:
         annotations:
           summary: "One request in a hundred to {{ $labels.module }} takes more than a second."
           description: "Look for a node with a slow disk, or without idle CPU."
+      - alert: RingworkCallsFail
+        expr: >-
+          sum by (job, module, kind, name) (rate(ringwork_calls_total{outcome="failed"}[10m]))
+          / sum by (job, module, kind, name) (rate(ringwork_calls_total[10m])) > 0.05
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} of {{ $labels.module }} fails more than 5 % of the time."
+          description: "The log has the errors. See docs/observability.md."
+      - alert: RingworkMethodSlow
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (job, module, name, le) (rate(ringwork_call_run_seconds_bucket{kind="method"}[5m]))) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One call in a hundred of {{ $labels.name }} of {{ $labels.module }} runs for more than a second."
+          description: "Other calls of its key wait meanwhile. Move slow work into a step or an effect."
       - alert: RingworkDiskFull
         expr: ringwork_disk_full == 1
         labels:
