@@ -9,11 +9,17 @@ import urllib.parse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from nodes import Connection, Node, Testbed, create_certificates, form, free_address, once, require, wait_until
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest, ExportTraceServiceResponse
+from websockets.sync.client import connect
 
 Span = collections.namedtuple("Span", "trace id parent name node attributes has_failed")
 CLIENT_SPAN = "00f067aa0ba902b7"
 SECRET = "an argument that no span may have"
+EXPORT = {
+    "OTEL_EXPORTER_OTLP_HEADERS": "x-token=a%20b",
+    "OTEL_EXPORTER_OTLP_COMPRESSION": "gzip",
+    "OTEL_BSP_SCHEDULE_DELAY": "50",
+}
 
 
 def header(trace, flags="01"):
@@ -29,6 +35,7 @@ class Outside(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.spans, self.bodies, self.steps = [], [], []
+        self.resource, self.answer = {}, (200, b"")
         self.may_receive, self.may_ship = threading.Event(), threading.Event()
         self.may_receive.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -39,6 +46,7 @@ class Outside(ThreadingHTTPServer):
     def receive(self, body):
         self.bodies.append(body)
         for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
+            self.resource = values(resource.resource.attributes)
             node = values(resource.resource.attributes)["service.instance.id"]
             for span in (span for scope in resource.scope_spans for span in scope.spans):
                 ids = (span.trace_id.hex(), span.span_id.hex(), span.parent_span_id.hex())
@@ -60,6 +68,7 @@ def values(attributes):
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"]))
+        status, answer = self.server.answer
         if self.path == "/v1/traces":
             self.server.may_receive.wait()
             require(self.headers["x-token"] == "a b", "OTEL_EXPORTER_OTLP_HEADERS is not obeyed")
@@ -69,9 +78,10 @@ class Handler(BaseHTTPRequestHandler):
             if self.path == "/ship":
                 self.server.may_ship.wait()
 
-        self.send_response(200)
-        self.send_header("content-length", "0")
+        self.send_response(status)
+        self.send_header("content-length", str(len(answer)))
         self.end_headers()
+        self.wfile.write(answer)
 
     def log_message(self, *_):
         pass
@@ -82,13 +92,7 @@ def cluster(testbed, outside, size, settings=(), **variables):
     certificates = create_certificates(testbed, "certificates", dict.fromkeys(names, "127.0.0.1"))
     nodes = [Node(testbed, name, ["cluster.ring_size=12", *settings], certificates=certificates) for name in names]
     for node in nodes:
-        node.own_environment = {
-            "OTEL_EXPORTER_OTLP_ENDPOINT": outside.url,
-            "OTEL_EXPORTER_OTLP_HEADERS": "x-token=a%20b",
-            "OTEL_EXPORTER_OTLP_COMPRESSION": "gzip",
-            "OTEL_BSP_SCHEDULE_DELAY": "50",
-            **variables,
-        }
+        node.own_environment = {"OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, **EXPORT, **variables}
     form(nodes)
     return nodes
 
@@ -145,6 +149,17 @@ def an_order_is_one_trace(testbed, outside):
 
     wait_until("the run has ended", lambda: history()["runs"])
     require({each["trace_id"] for kind in history().values() for each in kind} == {trace}, f"the history is {history()}")
+    listed = [len(entry.json(f"/admin/backup/entities/ended?entity=orders&prefix={prefix}")["runs"]) for prefix in "12"]
+    require(listed == [1, 0], f"the prefixes have {listed} runs")
+
+    state = entry.json("/admin/backup/entities/key?entity=orders&key=17")["state"]
+    entry.run("entities", "set", "orders", "17", json.dumps(state), "--yes")
+    last = history()["calls"][-1]
+    require(last["method"] == "(repair)" and "operator" in last["by"], f"the repair is there as {last}")
+
+    living = [node for node in nodes if node is not killed]
+    starts = {node.must("GET", "/orders/17/show").headers["x-request-id"][:6] for node in living}
+    require(len(starts) == 2, "two nodes give the same ids to their requests")
 
 
 def jobs_stay_in_their_trace(testbed, outside):
@@ -163,6 +178,25 @@ def jobs_stay_in_their_trace(testbed, outside):
     require([span.has_failed for span in outside.of("d" * 32)] == [True, True], f"{outside.of('d' * 32)}")
     require({span.trace for span in outside.spans} == {"a" * 32, "d" * 32}, "a trace that is not sampled was exported")
     require(f'"trace_id":"{"a" * 32}"' in node.log.read_text(), "the log does not name the trace")
+
+
+def a_call_on_the_socket_continues_its_trace(testbed, outside):
+    node = Node(testbed, "n1", ["cluster.ring_size=12"])
+    node.own_environment = {"LEDGER_VERSION": "club", "OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, **EXPORT}
+    node.start()
+
+    call = {"type": "call", "entity": "clubs", "key": "chess", "method": "who"}
+    with connect(f"ws://{node.http}/entities/socket", proxy=None) as socket:
+        for number, message in enumerate([{"type": "login"}, call | header("e" * 32), call | header("f" * 32, "00")]):
+            socket.send(json.dumps(message | {"id": number}))
+            answer = json.loads(socket.recv(60))
+            require("reply" in answer, f"{message} got {answer}")
+
+    node.stop()
+    spans = outside.of("e" * 32)
+    require_tree(spans)
+    require(len(spans) == 2 and "clubs who" in {span.name for span in spans}, f"the spans are {spans}")
+    require(not outside.of("f" * 32), "a trace that is not sampled was exported")
 
 
 def replicas_have_spans(testbed, outside):
@@ -193,6 +227,22 @@ def a_hanging_receiver_holds_no_call_up(testbed, outside):
     require(100 <= len(outside.spans) <= 150, f"{len(outside.spans)} spans were kept")
 
 
+def spans_that_are_refused_do_not_count(testbed, outside):
+    variables = {"OTEL_BSP_MAX_EXPORT_BATCH_SIZE": "1", "OTEL_RESOURCE_ATTRIBUTES": "owner=Lee%2C%20Ann"}
+    [node] = cluster(testbed, outside, 1, LEDGER_VERSION="parcel", **variables)
+    partly = ExportTraceServiceResponse(partial_success={"rejected_spans": 1}).SerializeToString()
+
+    for digit, answer in [("1", (401, b"")), ("2", (200, partly)), ("3", (200, b""))]:
+        outside.answer = answer
+        node.ask("INVENTED", "/parcels/a/sign", None, header(digit * 32))
+        outside.wait_for(digit * 32, ["HTTP /parcels/{key}/sign"])
+
+    wait_until("one span counts", lambda: "ringwork_spans_exported_total 1" in node.must("GET", "/metrics").text)
+    node.stop()
+    require("the receiver answers 401" in node.log.read_text(), "the log does not name the cause")
+    require(outside.resource["owner"] == "Lee, Ann", f"the resource is {outside.resource}")
+
+
 def prometheus_scrapes_the_methods(testbed, _):
     node = Node(testbed, "n1", ["cluster.ring_size=12"])
     node.own_environment = {"LEDGER_VERSION": "parcel"}
@@ -221,8 +271,10 @@ def prometheus_scrapes_the_methods(testbed, _):
 CASES = [
     (an_order_is_one_trace, "shop"),
     (jobs_stay_in_their_trace, "ledger"),
+    (a_call_on_the_socket_continues_its_trace, "ledger"),
     (replicas_have_spans, "ringwork"),
     (a_hanging_receiver_holds_no_call_up, "ledger"),
+    (spans_that_are_refused_do_not_count, "ledger"),
     (prometheus_scrapes_the_methods, "ledger"),
 ]
 

@@ -28,6 +28,9 @@ pub enum ConfigCommandError {
     /// The settings are wrong; each line says what and where.
     #[error(transparent)]
     Settings(#[from] SettingsError),
+    /// The variables `OTEL_*` are wrong.
+    #[error("{0}")]
+    Traces(String),
     /// The answer could not be written, all or in part.
     #[error("the answer could not be written: {0}")]
     Output(#[from] io::Error),
@@ -49,14 +52,18 @@ pub fn run(
 
 fn check(sources: &Sources, json: bool, out: &mut dyn Write) -> Result<(), ConfigCommandError> {
     let loaded = Settings::load(sources);
+    let traces = ringwork_server::traces::check();
+    let is_valid = loaded.is_ok() && traces.is_ok();
+
     if json {
         let problems = loaded.as_ref().err().map_or(&[][..], |error| &error.problems);
-        let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
-        write_json(&json!({ "valid": loaded.is_ok(), "problems": problems }), out)?;
-    } else if loaded.is_ok() {
+        let problems: Vec<_> = problems.iter().map(ToString::to_string).chain(traces.clone().err()).collect();
+        write_json(&json!({ "valid": is_valid, "problems": problems }), out)?;
+    } else if is_valid {
         writeln!(out, "the configuration is valid")?;
     }
-    loaded.map(|_| ()).map_err(ConfigCommandError::from)
+    loaded?;
+    traces.map_err(ConfigCommandError::Traces)
 }
 
 fn show(loaded: &Loaded, json: bool, out: &mut dyn Write) -> Result<(), ConfigCommandError> {

@@ -158,16 +158,16 @@ function showHistory({ calls, runs }) {
 
 /** @param {string} [after] */
 async function listEndedRuns(after) {
-  const entity = field("entities-search", "entity").value;
+  const [entity, prefix] = ["entity", "prefix"].map((name) => field("entities-search", name).value);
   const [workflow, outcome, since, until] = ["workflow", "outcome", "since", "until"].map((name) => field("entities-ended", name).value.trim());
   const query = new URLSearchParams({
-    entity, ...(workflow && { workflow }), ...(outcome && { outcome }), ...(after && { after }),
+    entity, ...(prefix && { prefix }), ...(workflow && { workflow }), ...(outcome && { outcome }), ...(after && { after }),
     ...(since && { since_ms: String(Date.parse(since)) }), ...(until && { until_ms: String(Date.parse(until)) }),
   });
   /** @type {{runs: EndedRun[], next: string | null}} */
   const { runs, next } = await get(`/admin/backup/entities/ended?${query}`);
 
-  showEntityKeys(...(next ? entityButton("Earlier runs", () => listEndedRuns(next)) : []), runs.length ? "" : next ? "None so far." : "No runs.");
+  showEntityKeys(...(next ? entityButton("Earlier runs", () => listEndedRuns(next)) : []), runs.length ? "" : next ? "None so far." : "No runs. The setting workflows.history_keep says for how long they are kept.");
   const rows = runs.map((run) => [
     make("span", "", ...entityButton(run.key, () => showEntityKey(entity, run.key))), run.name, run.workflow, time(run.ended_ms),
     shortTime(Math.max(0, run.ended_ms - run.started_ms)), outcomeBadge(run),

@@ -4,7 +4,7 @@
 //!
 //! | folder | about |
 //! |---|---|
-//! | [`settings`], [`logging`], `traces` | what a node reads at its start, and what it writes while it runs |
+//! | [`settings`], [`logging`], [`traces`] | what a node reads at its start, and what it writes while it runs |
 //! | [`command`] | the HTTP client and the tables from which commands are built |
 //! | [`modules`] | how a module adds its settings, routes, metrics and commands |
 //! | [`operate`] | the routes for operators |
@@ -18,6 +18,6 @@ pub mod modules;
 pub mod operate;
 pub mod server;
 pub mod settings;
-mod traces;
+pub mod traces;
 
 pub use inventory::submit as declare;

@@ -4,9 +4,14 @@
 #[cfg(feature = "otel")]
 mod exporter;
 
+use actix_web::http::header::{HeaderName, HeaderValue};
+use ringwork_http::percent;
 use ringwork_platform::metrics::Metrics;
 use ringwork_platform::spans::Sampling;
 use ringwork_platform::telemetry::Counter;
+
+/// The queue is allocated at the start, so its size needs a bound.
+const BATCH_OPTION_MAX: u32 = 1_000_000;
 
 // A process has one exporter, so its counters are global.
 static ENDED: Counter = Counter::new();
@@ -55,11 +60,48 @@ fn wanted(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Sampling>,
             "the exporter has no client certificates; log in with OTEL_EXPORTER_OTLP_HEADERS".to_owned()
         );
     }
+    check_values(&variable)?;
     if word("OTEL_PROPAGATORS").is_some_and(|all| !all.split(',').any(|name| name.trim() == "tracecontext")) {
         return Err("OTEL_PROPAGATORS lacks tracecontext, which is the only one that a node has".to_owned());
     }
 
     sampling(word("OTEL_TRACES_SAMPLER").as_deref(), word("OTEL_TRACES_SAMPLER_ARG").as_deref()).map(Some)
+}
+
+/// Reads a list such as `team=shop,owner=Ann%20Lee`. Returns `None` if it is no such list.
+fn pairs(list: &str) -> Option<Vec<(String, String)>> {
+    let parse = |pair: &str| {
+        let (name, value) = pair.split_once('=').filter(|(name, _)| !name.trim().is_empty())?;
+        let value = String::from_utf8(percent::decode(value.trim(), false)).ok()?;
+        Some((name.trim().to_owned(), value))
+    };
+    list.split(',').filter(|pair| !pair.trim().is_empty()).map(parse).collect()
+}
+
+/// The library would skip each of these mistakes. Headers and addresses can have secrets, so no error quotes them.
+fn check_values(variable: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+    let is_header = |(name, value): &(String, String)| {
+        HeaderName::try_from(name).is_ok() && HeaderValue::try_from(value).is_ok() && !value.is_empty()
+    };
+    let are_headers = |list: String| pairs(&list).is_some_and(|all| all.iter().all(is_header));
+    if !option(&variable, "HEADERS").is_none_or(are_headers) {
+        return Err("write OTEL_EXPORTER_OTLP_HEADERS as in authorization=Bearer%20abc,team=shop".to_owned());
+    }
+    if variable("OTEL_RESOURCE_ATTRIBUTES").is_some_and(|list| pairs(&list).is_none()) {
+        return Err("write OTEL_RESOURCE_ATTRIBUTES as in team=shop,owner=Ann%20Lee".to_owned());
+    }
+
+    let has_login = |url: String| url.split('/').nth(2).is_some_and(|authority| authority.contains('@'));
+    if option(&variable, "ENDPOINT").is_some_and(has_login) {
+        return Err("OTEL_EXPORTER_OTLP_ENDPOINT has a login; use OTEL_EXPORTER_OTLP_HEADERS".to_owned());
+    }
+
+    for name in ["OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "OTEL_BSP_SCHEDULE_DELAY"] {
+        if let Some(text) = variable(name).filter(|text| !matches!(text.parse(), Ok(1..=BATCH_OPTION_MAX))) {
+            return Err(format!("{name} is {text:?}; write a number from 1 to {BATCH_OPTION_MAX}"));
+        }
+    }
+    Ok(())
 }
 
 fn sampling(sampler: Option<&str>, argument: Option<&str>) -> Result<Sampling, String> {
@@ -81,6 +123,11 @@ fn sampling(sampler: Option<&str>, argument: Option<&str>) -> Result<Sampling, S
         }
     };
     Ok(Sampling { ratio, follows_parent: for_roots.is_some() })
+}
+
+/// Returns an error if the variables would keep a node from starting.
+pub fn check() -> Result<(), String> {
+    if cfg!(feature = "otel") { wanted(variable).map(drop) } else { Ok(()) }
 }
 
 /// Starts the exporter, unless another node of this process has.
@@ -137,6 +184,12 @@ mod tests {
             "EXPORTER_OTLP_TRACES_ENDPOINT=collector:4318",
             "EXPORTER_OTLP_CLIENT_KEY=key.pem",
             "PROPAGATORS=b3",
+            "EXPORTER_OTLP_HEADERS=Authorization:abc",
+            "EXPORTER_OTLP_HEADERS=a=b%0A",
+            "EXPORTER_OTLP_TRACES_ENDPOINT=http://ann:secret@collector",
+            "RESOURCE_ATTRIBUTES=team",
+            "BSP_SCHEDULE_DELAY=5s",
+            "BSP_MAX_QUEUE_SIZE=0",
             "TRACES_SAMPLER=xray",
             "TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=1%",
         ] {

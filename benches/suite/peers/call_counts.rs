@@ -9,7 +9,9 @@ use crate::{Outcome, Suite};
 use std::path::PathBuf;
 
 /// The name of a row, the version of the ledger, its entity and method, the body, and the limit of the ratio.
-const ROWS: [(&str, &str, (&str, &str), &str, f64); 2] = [
+type Row = (&'static str, &'static str, (&'static str, &'static str), &'static str, f64);
+
+const ROWS: [Row; 2] = [
     ("a writing call", "", ("accounts", "deposit"), r#"{"cents": 1}"#, 1.03),
     ("a run of three steps", "trip", ("trips", "start_steps"), r#"{"steps": 3}"#, 1.15),
 ];

@@ -520,6 +520,7 @@ pub(crate) enum Read {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RunSearch {
     pub(crate) entity: String,
+    pub(crate) prefix: String,
     pub(crate) workflow: Option<String>,
     pub(crate) outcome: Option<String>,
     /// The range in the index of ended runs.
@@ -569,6 +570,11 @@ impl Call {
     /// Makes it a part of the request and the trace for which this thread works.
     pub(crate) fn in_present_cause(self) -> Self {
         Self { cause: trace::current(), ..self }
+    }
+
+    /// The same for a repair, whose line in the key's history names the operator.
+    pub(crate) fn of_operator(self, user: Option<&str>) -> Self {
+        Self { user: user.map(str::to_owned), ..self.in_present_cause() }
     }
 
     /// The guest for whom the method runs.

@@ -22,6 +22,7 @@ use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::problem::quoted;
 use ringwork_http::front::{AppState, Problem, changes, only_get, only_post};
+use ringwork_server::modules::LoggedIn;
 use ringwork_server::operate::backup::protocol::{
     EntityVersions, RestoreAnswer, RestoreOrder, TakenSnapshot,
 };
@@ -317,6 +318,7 @@ async fn reindex(
 async fn set_key(
     state: Data<AppState>,
     request: HttpRequest,
+    user: LoggedIn,
     payload: Payload,
 ) -> Result<Json<Value>, Problem> {
     input::same_origin(&request)?;
@@ -325,20 +327,22 @@ async fn set_key(
     let body = input::body(&request, payload, STATE_JSON_BYTES_MAX, state.request_timeout).await?;
     let order: SetOrder = input::json(&request, &body, r#"{"state": {"cents": 500}}"#)?;
 
-    keys::repair(&consensus.local.caller, address, SET, order.state.to_string().into_bytes().into()).await?;
+    let json = order.state.to_string().into_bytes();
+    keys::repair(&consensus.local.caller, address, SET, json.into(), user.name()).await?;
     Ok(Json(json!({})))
 }
 
 async fn delete_key(
     state: Data<AppState>,
     request: HttpRequest,
+    user: LoggedIn,
     payload: Payload,
 ) -> Result<Json<Value>, Problem> {
     changes::only_query(&state, &request, payload).await?;
     let consensus = consensus(&state)?;
     let address = address_in(&request, &consensus).await?;
 
-    keys::repair(&consensus.local.caller, address, DELETE, Default::default()).await?;
+    keys::repair(&consensus.local.caller, address, DELETE, Default::default(), user.name()).await?;
     Ok(Json(json!({})))
 }
 

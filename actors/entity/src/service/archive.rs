@@ -18,6 +18,7 @@ use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::{AppState, Problem, changes, only_post};
+use ringwork_server::modules::LoggedIn;
 use ringwork_server::operate::backup::protocol::{ArchiveOrder, StandbyOrder, StepTime, encode};
 use ringwork_server::operate::backup::routes::BINARY;
 use schemars::JsonSchema;
@@ -191,6 +192,7 @@ async fn apply(
 async fn repair(
     state: Data<AppState>,
     request: HttpRequest,
+    user: LoggedIn,
     payload: Payload,
 ) -> Result<Json<bool>, Problem> {
     Query::parse_only(&request, &[])?;
@@ -216,5 +218,5 @@ async fn repair(
     let (group, arguments) = (group_of(&address)?, codec::encode(&replacement).map_err(EntityError::from)?);
     let call =
         Call::new(address, PUT.to_owned(), arguments.into(), Identity::Once(format!("{PUT} {id}"), [0; 20]));
-    Ok(Json(local.caller.ask(group, Task::Call(call)).await?))
+    Ok(Json(local.caller.ask(group, Task::Call(call.of_operator(user.name()))).await?))
 }

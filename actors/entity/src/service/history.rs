@@ -12,32 +12,16 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::input::Query;
-use ringwork_http::front::openapi::{Api, number, text};
+use ringwork_http::front::openapi::Api;
 use ringwork_http::front::{AppState, Problem, only_get};
-use ringwork_server::operate::runs::{ENDED, EndedRunPage, HISTORY, KeyHistory, OUTCOMES};
-use serde_json::json;
-
-const PAGE_RUNS: usize = 100;
-/// The end of the year 9999.
-const TIME_MS_MAX: u64 = 253_402_300_800_000;
+use ringwork_server::operate::runs::{self, ENDED, EndedRunPage, HISTORY, KeyHistory, TIME_MS_MAX};
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     config.service(only_get(HISTORY, web::get().to(show))).service(only_get(ENDED, web::get().to(list)));
 }
 
 pub(super) fn describe(api: &mut Api) {
-    api.route(&format!("GET {HISTORY}"), "The last calls and the ended runs of a key")
-        .needs("entity", text(1, 32), "Its name")
-        .needs("key", text(1, KEY_BYTES_MAX), "The key")
-        .answers::<KeyHistory>(200);
-    api.route(&format!("GET {ENDED}"), "The runs of an entity that have ended")
-        .needs("entity", text(1, 32), "Its name")
-        .query("workflow", text(1, NAME_BYTES_MAX), "Only those of this workflow")
-        .query("outcome", json!({ "type": "string", "enum": OUTCOMES }), "Only those with this outcome")
-        .query("since_ms", number(0, TIME_MS_MAX), "Only those that ended then or later")
-        .query("until_ms", number(0, TIME_MS_MAX), "Only those that ended before")
-        .query("after", text(1, 2 * KEY_BYTES_MAX), "The `next` of the page before")
-        .answers::<EndedRunPage>(200);
+    runs::describe_history(api, KEY_BYTES_MAX, NAME_BYTES_MAX);
 }
 
 async fn show(state: Data<AppState>, request: HttpRequest) -> Result<Json<KeyHistory>, Problem> {
@@ -54,32 +38,28 @@ async fn show(state: Data<AppState>, request: HttpRequest) -> Result<Json<KeyHis
 }
 
 fn search_in(query: &Query, entity: &str) -> Result<RunSearch, Problem> {
-    let wrong = |why: String| Problem::bad_request("bad-parameter", why);
-    let [workflow, outcome] = ["workflow", "outcome"].map(|name| query.get(name).map(str::to_owned));
-    if outcome.as_deref().is_some_and(|outcome| !OUTCOMES.contains(&outcome)) {
-        return Err(wrong(format!("outcome is one of {}", OUTCOMES.join(", "))));
-    }
-
+    let wrong = |why: &str| Problem::bad_request("bad-parameter", why);
     let first = index_at(query.number("since_ms", 0, TIME_MS_MAX)?.unwrap_or(0));
     let mut end = index_at(query.number("until_ms", 0, TIME_MS_MAX)?.unwrap_or(TIME_MS_MAX));
     if let Some(after) = query.get("after") {
         let row = BASE64_URL_SAFE_NO_PAD.decode(after).ok().filter(|row| run_of(row).is_some());
-        let row = row.ok_or_else(|| wrong("after takes the `next` of the page before".to_owned()))?;
+        let row = row.ok_or_else(|| wrong("after takes the `next` of the page before"))?;
         end = end.min(Bytes::from(row));
     }
     Ok(RunSearch {
         entity: entity.to_owned(),
-        workflow,
-        outcome,
+        prefix: query.get("prefix").unwrap_or_default().to_owned(),
+        workflow: query.get("workflow").map(str::to_owned),
+        outcome: runs::outcome_in(query)?,
         first: Blob(first),
         end: Blob(end),
-        most: PAGE_RUNS,
+        most: runs::PAGE_RUNS,
     })
 }
 
 async fn list(state: Data<AppState>, request: HttpRequest) -> Result<Json<EndedRunPage>, Problem> {
-    let query =
-        Query::parse_only(&request, &["entity", "workflow", "outcome", "since_ms", "until_ms", "after"])?;
+    let names = ["entity", "prefix", "workflow", "outcome", "since_ms", "until_ms", "after"];
+    let query = Query::parse_only(&request, &names)?;
     let consensus = consensus(&state)?;
     let search = search_in(&query, entity_in(&query, &consensus).await?)?;
     if consensus.is_unused() {

@@ -15,6 +15,7 @@ use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, text};
 use ringwork_http::front::{AppState, Problem, changes, only_get, only_post};
+use ringwork_server::modules::LoggedIn;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -98,6 +99,7 @@ async fn show_migration(state: Data<AppState>, request: HttpRequest) -> Result<J
 async fn repair_element(
     state: Data<AppState>,
     request: HttpRequest,
+    user: LoggedIn,
     payload: Payload,
 ) -> Result<Json<Value>, Problem> {
     input::same_origin(&request)?;
@@ -116,7 +118,7 @@ async fn repair_element(
 
     let caller = &consensus.local.caller;
     caller.require_migrations()?;
-    let before = keys::repair(caller, address, REPAIR_ELEMENT, repair.into()).await?;
+    let before = keys::repair(caller, address, REPAIR_ELEMENT, repair.into(), user.name()).await?;
     let before: Value =
         serde_json::from_slice(&before).map_err(|error| Problem::unknown(error.to_string()))?;
     Ok(Json(json!({ "before": before })))

@@ -6,6 +6,8 @@ use ringwork_core::ids::RequestId;
 use ringwork_platform::spans::{self, Attribute, Span};
 use ringwork_platform::trace::Cause;
 
+const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
+
 /// A request with its id, and with its span if its trace is sampled.
 pub struct RequestSpan {
     id: RequestId,
@@ -46,7 +48,9 @@ impl RequestSpan {
     pub fn end(self, method: &str, route: impl FnOnce() -> Option<String>, status: StatusCode) {
         let Some(mut span) = self.span else { return };
         let route = route();
-        span.name = route.as_ref().map_or_else(|| method.to_owned(), |route| format!("{method} {route}"));
+        // A client can invent methods, and viewers group spans by their names.
+        let (verb, method) = if METHODS.contains(&method) { (method, method) } else { ("HTTP", "_OTHER") };
+        span.name = route.as_ref().map_or_else(|| verb.to_owned(), |route| format!("{verb} {route}"));
         span.is_server = true;
         span.has_failed = status.is_server_error();
 

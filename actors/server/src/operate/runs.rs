@@ -6,12 +6,20 @@
 
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::wire::Wire;
+use ringwork_http::front::Problem;
+use ringwork_http::front::input::Query;
+use ringwork_http::front::openapi::{Api, number, text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 /// These three show users' data, so they need the permission for backups.
 pub const LIST: &str = "/admin/backup/entities/runs";
 pub const ENDED: &str = "/admin/backup/entities/ended";
+/// How many ended runs a page has at most.
+pub const PAGE_RUNS: usize = 100;
+/// The latest time in a search: the end of the year 9999.
+pub const TIME_MS_MAX: u64 = 253_402_300_800_000;
 pub const HISTORY: &str = "/admin/backup/entities/history";
 pub const RETRY: &str = "/admin/entities/runs/retry";
 pub const CANCEL: &str = "/admin/entities/runs/cancel";
@@ -121,4 +129,31 @@ pub struct KeyHistory {
     /// Empty unless the entity has `history = …`.
     pub calls: Vec<PastCall>,
     pub runs: Vec<EndedRun>,
+}
+
+/// The outcome for which a request searches.
+pub fn outcome_in(query: &Query) -> Result<Option<String>, Problem> {
+    match query.get("outcome") {
+        Some(outcome) if !OUTCOMES.contains(&outcome) => {
+            Err(Problem::bad_request("bad-parameter", format!("outcome is one of {}", OUTCOMES.join(", "))))
+        }
+        outcome => Ok(outcome.map(str::to_owned)),
+    }
+}
+
+/// Describes the routes [`HISTORY`] and [`ENDED`].
+pub fn describe_history(api: &mut Api, key_bytes_max: usize, name_bytes_max: usize) {
+    api.route(&format!("GET {HISTORY}"), "The last calls and the ended runs of a key")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", text(1, key_bytes_max), "The key")
+        .answers::<KeyHistory>(200);
+    api.route(&format!("GET {ENDED}"), "The runs of an entity that have ended")
+        .needs("entity", text(1, 32), "Its name")
+        .query("prefix", text(0, key_bytes_max), "Only those of keys that begin with this")
+        .query("workflow", text(1, name_bytes_max), "Only those of this workflow")
+        .query("outcome", json!({ "type": "string", "enum": OUTCOMES }), "Only those with this outcome")
+        .query("since_ms", number(0, TIME_MS_MAX), "Only those that ended then or later")
+        .query("until_ms", number(0, TIME_MS_MAX), "Only those that ended before")
+        .query("after", text(1, 2 * key_bytes_max), "The `next` of the page before")
+        .answers::<EndedRunPage>(200);
 }

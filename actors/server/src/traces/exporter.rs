@@ -1,19 +1,25 @@
 //! Sends spans to a receiver with OTLP over HTTP. The library's batch processor has a bounded queue and a thread of its
 //! own, and drops a span if the queue is full. So a receiver that hangs delays no call.
 
-use super::{ENDED, EXPORTED, option, variable};
+use super::{ENDED, EXPORTED, option, pairs, variable};
 use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
-use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
+use opentelemetry_sdk::resource::TelemetryResourceDetector;
 use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanExporter, SpanProcessor};
+use prost::Message;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_net::certificates;
 use ringwork_platform::spans::{self, Attribute, Sampling, Span};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use std::error::Error;
+use std::iter::successors;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::oneshot;
@@ -23,15 +29,49 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
 static PROCESSOR: OnceLock<BatchSpanProcessor> = OnceLock::new();
+/// How many spans of the last batch the receiver has rejected. One batch is sent at a time.
+static LAST_REJECTED: AtomicU64 = AtomicU64::new(0);
 
 /// Counts the spans that the receiver has accepted.
 #[derive(Debug)]
 struct Counting(opentelemetry_otlp::SpanExporter);
 
+/// The library neither says why an export has failed, nor returns how many spans of a batch were rejected.
+#[derive(Debug)]
+struct Client(reqwest::blocking::Client);
+
+#[async_trait::async_trait]
+impl HttpClient for Client {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let receiver = request.uri().authority().map(ToString::to_string);
+        let answer = self.0.send_bytes(request).await;
+
+        let cause = match &answer {
+            Ok(response) if response.status().is_success() => {
+                let body = ExportTraceServiceResponse::decode(response.body().clone()).unwrap_or_default();
+                let rejected = body.partial_success.map_or(0, |partial| partial.rejected_spans);
+                LAST_REJECTED.store(rejected.try_into().unwrap_or(0), Ordering::Relaxed);
+                return answer;
+            }
+            Ok(response) => format!("the receiver answers {}", response.status()),
+            // The outer errors quote the whole URL, which can have a token.
+            Err(error) => successors(Some(&**error as &dyn Error), |error| (*error).source())
+                .last()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+        };
+        tracing::warn!(receiver, cause, "spans could not be exported");
+        answer
+    }
+}
+
 impl SpanExporter for Counting {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len() as u64;
-        self.0.export(batch).await.inspect(|()| EXPORTED.add(count))
+        self.0
+            .export(batch)
+            .await
+            .inspect(|()| EXPORTED.add(count.saturating_sub(LAST_REJECTED.load(Ordering::Relaxed))))
     }
 
     fn set_resource(&mut self, resource: &Resource) {
@@ -66,7 +106,7 @@ fn exporter() -> Result<Counting, String> {
     let client = client.build().map_err(|error| error.to_string())?;
     let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
     builder
-        .with_http_client(client)
+        .with_http_client(Client(client))
         .with_timeout(timeout)
         .build()
         .map(Counting)
@@ -75,11 +115,12 @@ fn exporter() -> Result<Counting, String> {
 
 /// Later values replace earlier ones, so the variables take precedence over the names of the program and the node.
 fn resource(node_name: &str) -> Resource {
+    let given = variable("OTEL_RESOURCE_ATTRIBUTES").and_then(|list| pairs(&list)).unwrap_or_default();
     Resource::builder_empty()
         .with_service_name(PROGRAM.to_string())
         .with_attribute(KeyValue::new("service.instance.id", node_name.to_owned()))
         .with_detector(Box::new(TelemetryResourceDetector))
-        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(given.into_iter().map(|(name, value)| KeyValue::new(name, value)))
         .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
         .build()
 }
@@ -113,6 +154,13 @@ fn converted(span: Span, scope: &InstrumentationScope) -> SpanData {
 pub(super) fn start(sampling: Sampling, node_name: &str) -> Result<(), String> {
     if PROCESSOR.get().is_some() {
         return Ok(());
+    }
+
+    let propagators = variable("OTEL_PROPAGATORS").unwrap_or_default().to_ascii_lowercase();
+    for propagator in
+        propagators.split(',').map(str::trim).filter(|name| !["", "tracecontext"].contains(name))
+    {
+        tracing::warn!(propagator, "OTEL_PROPAGATORS names a propagator that a node does not have");
     }
 
     // The blocking client refuses to be built on a thread of an asynchronous runtime.

@@ -67,7 +67,8 @@ pub async fn show(arguments: HistoryArguments, output: &mut dyn Write) -> Result
 
     let KeyHistory { calls, runs } = understood(answer)?;
     if calls.is_empty() {
-        write_line(output, "no calls are kept; an entity keeps them with `history = 100` after its name")?;
+        let causes = "the key does not exist, or has had no write since its entity got `history = …`";
+        write_line(output, &format!("no calls are kept: {causes}"))?;
     } else {
         let mut table =
             Table::new(&["time", "method", "by", "outcome", "request", "trace"].map(|it| (it, Align::Left)));
@@ -99,7 +100,12 @@ pub(super) async fn list_ended(
     mut left: usize,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
+    if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
+        return Err(CliError::Failed("--since is later than --until".to_owned()));
+    }
+
     let client = node.client()?.for_large_items();
+    let limit = left;
     for entity in entities {
         let mut after = None;
         while left > 0 {
@@ -127,6 +133,10 @@ pub(super) async fn list_ended(
                 break;
             }
         }
+    }
+
+    if left == limit && !node.json {
+        write_line(output, "no ended run matches; workflows.history_keep says for how long runs are kept")?;
     }
     Ok(())
 }

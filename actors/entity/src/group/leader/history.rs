@@ -3,7 +3,7 @@
 
 use super::Leader;
 use super::run_status::last_awaits;
-use crate::call::method::{MIGRATE, is_repair};
+use crate::call::method::{MIGRATE, PUT, is_repair};
 use crate::call::protocol::{Call, FoundRuns, Guest, Identity, RunSearch};
 use crate::error::EntityError;
 use crate::store::disk::{Table, parse};
@@ -86,7 +86,11 @@ impl Leader {
         }
 
         let (source, by) = source_of(call);
-        let method = if is_repair(&call.method) { "(repair by an operator)" } else { &call.method };
+        let method = match call.method.as_str() {
+            PUT => "(restore)",
+            method if is_repair(method) => "(repair)",
+            method => method,
+        };
         let past = PastCall {
             at_ms: self.now_ms(),
             method: method.to_owned(),
@@ -206,7 +210,8 @@ pub(super) fn of_key(rows: &Table, address: &Address) -> Result<KeyHistory, Stor
 
 pub(super) fn find(rows: &Table, search: &RunSearch) -> Result<FoundRuns, StoreError> {
     let is_wanted = |row: &[u8], value: &[u8]| {
-        if Address::of_row(row).is_none_or(|address| address.entity() != search.entity) {
+        let is_chosen = |it: Address| it.entity() == search.entity && it.key().starts_with(&search.prefix);
+        if !Address::of_row(row).is_some_and(is_chosen) {
             return Ok(false);
         }
         let EndedRun { workflow, outcome, .. } = parse(value)?;

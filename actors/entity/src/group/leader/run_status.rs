@@ -22,6 +22,7 @@ pub(super) fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec
         failures: record.failure.as_ref().map_or(0, |failure| failure.attempts),
         outcome: match record.end.as_ref().map(|end| &end.value) {
             Some(Some(value)) if value.len() > SHOWN_RESULT_BYTES_MAX => format!("{} bytes", value.len()),
+            Some(Some(value)) if value.is_empty() => "done".to_owned(),
             Some(Some(value)) => shown(value).to_string(),
             Some(None) if record.kind != AwaitKind::Step => "cancelled".to_owned(),
             _ => record.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),

@@ -180,8 +180,9 @@ pub(crate) async fn repair(
     address: Address,
     method: &str,
     arguments: Blob,
+    user: Option<&str>,
 ) -> Result<Blob, EntityError> {
     let (group, identity) = (caller.layout().await?.group_of(&address), Identity::Call(caller.new_id()));
-    let call = Call::new(address, method.to_owned(), arguments, identity).in_present_cause();
+    let call = Call::new(address, method.to_owned(), arguments, identity).of_operator(user);
     caller.run(group, Task::Call(call), WITHIN).await
 }

@@ -95,7 +95,8 @@ pub(super) fn build_core(
         repair: Arc::new(RepairMonitor::new(repair)),
         handoff_manager: Default::default(),
         metadata: PublishedMetadata::new(metadata, new_run.origin, options.features.clone(), setup),
-        requests: AtomicU64::new(1),
+        // The random beginning keeps the ids of nodes and of restarts apart, in logs and in the history of a key.
+        requests: AtomicU64::new(u64::from(new_run.stamp_life.0) << 40 | 1),
         stopping: AtomicBool::new(false),
         takes_any_ring_size,
         outside: AtomicBool::new(outside),
