@@ -23,7 +23,8 @@ fi
 
 export CARGO_PROFILE_RELEASE_STRIP=false   # allocations are counted by the names of functions
 build() { cargo build --profile "${PROFILE:-dist}" "$@" --message-format=json-render-diagnostics; }
-built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
+built="$(build -p ringwork -p ringwork-benches -p ringwork-index --features ringwork/otel \
+  --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {
   local path
@@ -36,7 +37,8 @@ arguments=()
 for argument in "$@"; do
   arguments+=("$argument")
   if [ "$argument" = --entities ] || [ "$argument" = --peers ]; then
-    built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger)"
+    # The feature gives the ledger the exporter of traces.
+    built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger --features ringwork-entity-tests/heavy-tests)"
     arguments+=("$(program ledger)")
   fi
 done

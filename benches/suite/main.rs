@@ -52,7 +52,7 @@ struct Arguments {
     peers: Option<PathBuf>,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
     /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`,
-    /// `slow-disks` (needs etcd and cc), `counts` (only if it is named; needs valgrind and strace).
+    /// `slow-disks` (needs etcd and cc), and only if they are named, `counts` (needs valgrind and strace) and `traces`.
     #[arg(long, value_name = "FILE", conflicts_with = "peers", group = "compared")]
     entities: Option<PathBuf>,
     /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,

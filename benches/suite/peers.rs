@@ -15,6 +15,7 @@ mod secured;
 mod servers;
 mod slow_disks;
 mod sockets;
+mod traces;
 mod workflows;
 
 use crate::login::{Login, certify, secured_cluster};

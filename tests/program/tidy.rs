@@ -477,9 +477,9 @@ fn crates_are_small() {
 #[test]
 fn services_need_only_their_own_crates() {
     for (package, unneeded) in [
-        ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft"][..]),
-        ("ringwork", &["noraft"]),
-        ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim"]),
+        ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft", "serde_path_to_error"][..]),
+        ("ringwork", &["noraft", "opentelemetry"]),
+        ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim", "opentelemetry"]),
         ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
         ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
     ] {

@@ -3,7 +3,8 @@
 use super::client::{Client, Protocol, Work};
 use super::load::{Load, Measured};
 use super::{
-    archive, call_counts, collections, compare, middle, secured, servers, slow_disks, sockets, workflows,
+    archive, call_counts, collections, compare, middle, secured, servers, slow_disks, sockets, traces,
+    workflows,
 };
 use crate::members::idle_percents;
 use crate::node::{Cluster, Process, Programs, now, until};
@@ -13,8 +14,9 @@ use futures_util::future::{join, try_join_all};
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const PARTS: [&str; 13] = [
+pub const PARTS: [&str; 14] = [
     "counts",
+    "traces",
     "secured",
     "slow-disks",
     "calls",
@@ -160,6 +162,9 @@ pub async fn measure(
 
     if only.iter().any(|only| only == "counts") {
         call_counts::measure(suite, &programs, before.clone(), table).await?;
+    }
+    if only.iter().any(|only| only == "traces") {
+        traces::measure(suite, &programs, table).await?;
     }
 
     match before {

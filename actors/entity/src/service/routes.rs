@@ -289,7 +289,10 @@ pub(super) fn refuse_unknown_arguments<'a>(
 /// The same for the arguments in a query.
 fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<Vec<u8>, Problem> {
     let with_forms = |forms: &[(&str, Form, bool)]| {
-        let (message, json) = arguments_in_query::<M>(query, forms)?;
+        let (message, json) = arguments_in_query::<M>(query, forms, |given| {
+            serde_path_to_error::deserialize(given)
+                .map_err(|error| (error.path().iter().map(ToString::to_string).collect(), error.to_string()))
+        })?;
         Ok::<_, Problem>(arguments_as_written(&message, json.to_string().as_bytes())?)
     };
     let plain = || {

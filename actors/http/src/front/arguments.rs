@@ -5,9 +5,7 @@ use super::Problem;
 use super::input::Query;
 use super::problem::quoted;
 use schemars::SchemaGenerator;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use serde_path_to_error::Segment;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A type can refer to itself.
@@ -92,20 +90,15 @@ fn number_in(text: &str) -> Option<Value> {
     integer.or_else(|| serde_json::Number::from_f64(text.parse().ok()?)).map(Value::Number)
 }
 
-type ArgumentError = serde_path_to_error::Error<serde_json::Error>;
-
-fn argument_of(error: &ArgumentError) -> Option<&str> {
-    match error.path().iter().next()? {
-        Segment::Map { key } => Some(key),
-        _ => None,
-    }
-}
+/// Why arguments do not fit their types: the path to the value, which begins with the argument, and the message.
+pub type Mismatch = (Vec<String>, String);
 
 /// Reads the arguments, each with its form and whether it is required. Only their types tell a text from a number, so
 /// the next meaning of a parameter is tried when one does not fit. It also returns the JSON that was read.
-pub fn from_query<M: DeserializeOwned>(
+pub fn from_query<M>(
     query: &Query,
     described: &[(&str, Form, bool)],
+    deserialize: fn(&Value) -> Result<M, Mismatch>,
 ) -> Result<(M, Value), Problem> {
     let mut meanings = BTreeMap::new();
     for &(name, form, is_required) in described {
@@ -120,25 +113,24 @@ pub fn from_query<M: DeserializeOwned>(
         }
     }
 
-    let mut earlier: Option<ArgumentError> = None;
+    let mut earlier: Option<Mismatch> = None;
     loop {
         let given = Value::from_iter(meanings.iter().map(|(name, meanings)| (*name, meanings[0].clone())));
-        let error = match serde_path_to_error::deserialize(&given) {
+        let mismatch = match deserialize(&given) {
             Ok(arguments) => return Ok((arguments, given)),
-            Err(error) => error,
+            Err(mismatch) => mismatch,
         };
 
         // An error in an element of a list says more than that the last meaning is no list.
-        let depth = |error: &ArgumentError| error.path().iter().len();
-        let deeper =
-            earlier.take().filter(|it| argument_of(it) == argument_of(&error) && depth(it) > depth(&error));
-        let error = &*earlier.insert(deeper.unwrap_or(error));
+        let is_deeper = |path: &[String]| path.first() == mismatch.0.first() && path.len() > mismatch.0.len();
+        let deeper = earlier.take().filter(|(path, _)| is_deeper(path));
+        let (path, message) = &*earlier.insert(deeper.unwrap_or(mismatch));
 
         let others =
-            argument_of(error).and_then(|name| meanings.get_mut(name)).filter(|others| others.len() > 1);
+            path.first().and_then(|name| meanings.get_mut(name.as_str())).filter(|others| others.len() > 1);
         if others.and_then(VecDeque::pop_front).is_none() {
             let names = Vec::from_iter(described.iter().map(|(name, ..)| *name)).join(", ");
-            let why = format!("{}; the parameters are: {names}", quoted(&error.to_string()));
+            let why = format!("{}; the parameters are: {names}", quoted(message));
             return Err(Problem::bad_request("bad-parameter", why));
         }
     }

@@ -72,7 +72,7 @@ struct MethodActivity {
 #[derive(PartialEq, Debug, Serialize, JsonSchema)]
 struct Latency {
     mean_ms: f64,
-    /// The end of the bucket with the 99th percentile; null if that is above a minute.
+    /// An upper bound of the 99th percentile; null if that is above a minute.
     p99_ms: Option<f64>,
 }
 
