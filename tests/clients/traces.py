@@ -8,8 +8,21 @@ import threading
 import urllib.parse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from nodes import Connection, Node, Testbed, create_certificates, form, free_address, once, require, wait_until
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest, ExportTraceServiceResponse
+from nodes import (
+    Connection,
+    Node,
+    Testbed,
+    create_certificates,
+    form,
+    free_address,
+    once,
+    require,
+    wait_until,
+)
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
+    ExportTraceServiceRequest,
+    ExportTraceServiceResponse,
+)
 from websockets.sync.client import connect
 
 Span = collections.namedtuple("Span", "trace id parent name node attributes has_failed")
