@@ -25,7 +25,8 @@ pub async fn seconds(
 ) -> Outcome<[f64; 2]> {
     let clocks = || [cluster.running().map(|node| node.cpu_time()).sum(), now()];
     let call = async |first: usize| {
-        let mut client = Client::connect(Protocol::Http, cluster.node(first % 3)?.http).await?;
+        let node = cluster.node(first % cluster.nodes.len())?;
+        let mut client = Client::connect(Protocol::Http, node.http).await?;
         for key in (first..keys).step_by(CONNECTIONS) {
             client.post(&format!("/{entity}/{keys}-{key}/{method}"), body).await?;
         }
