@@ -20,7 +20,7 @@ const FURTHER_PATHS = `/admin/ui /admin/ui/dashboard.js /stats /mapred /riak /ri
   /solr/{}/select /solr/{}/update /solr/{}/update/extract /solr/{}/get /solr/{}/schema /solr/admin/collections /`.split(/\s+/);
 
 /** The ledger also describes entities that it does not host. Their paths are missing files. */
-const NOT_HOSTED = /^\/(accounts|boards|wallets|lists|notes|echoes|entity|trips|orders|stock|cells|seats|shows|tills)/;
+const NOT_HOSTED = /^\/(accounts|boards|wallets|lists|notes|echoes|entity|trips|parcels|orders|stock|cells|seats|shows|tills)/;
 
 async function tryAllRoutes(node, admin, further, open) {
   const described = Object.keys((await node.ask("GET", "/openapi.json", admin)).json().paths);
