@@ -23,6 +23,9 @@ pub mod losses {
 
 pub mod features {
     pub use crate::cluster::metadata::features::later::*;
+
+    /// A bit of the handshake: calls of entities and requests to vnodes can name their request and their trace.
+    pub const FEATURE_CAUSES: u64 = crate::wire::handshake::FEATURE_CAUSES;
 }
 
 pub mod integrity {

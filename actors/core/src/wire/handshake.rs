@@ -37,8 +37,8 @@ pub const FEATURE_REQUEST_IDS: u64 = 1 << 7;
 pub const FEATURE_SINGLE_UPDATES: u64 = 1 << 8;
 /// The other crates have it from `internal::scale`.
 pub(crate) const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
-/// Calls of entities and requests to vnodes can name their request and their trace.
-pub const FEATURE_CAUSES: u64 = 1 << 10;
+/// The other crates have it from `internal::features`.
+pub(crate) const FEATURE_CAUSES: u64 = 1 << 10;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS
