@@ -3,6 +3,7 @@
 import collections
 import gzip
 import json
+import subprocess
 import sys
 import threading
 import urllib.parse
@@ -281,6 +282,21 @@ def prometheus_scrapes_the_methods(testbed, _):
         wait_until(query, lambda: has_result(query), pause=0.3)  # noqa: B023
 
 
+def values_beyond_their_limits_are_refused(testbed, outside):
+    for size, is_valid in [("1000000", True), ("1000001", False)]:
+        variables = {**testbed.environment, "OTEL_TRACES_EXPORTER": "otlp", "OTEL_BSP_MAX_QUEUE_SIZE": size}
+        command = [testbed.program, "config", "check"]
+        result = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60, check=False)
+        require((result.returncode == 0) == is_valid, f"{size}: {result}")
+        require(is_valid or "from 1 to 1000000" in result.stderr, result.stderr)
+
+    [node] = cluster(testbed, outside, 1, LEDGER_VERSION="parcel")
+    for name in ["since_ms", "until_ms"]:
+        for time_ms, status in [(253_402_300_800_000, 200), (253_402_300_800_001, 400)]:
+            answer = node.ask("GET", f"/admin/backup/entities/ended?entity=parcels&{name}={time_ms}")
+            require(answer.status == status, f"{name}={time_ms}: {answer}")
+
+
 CASES = [
     (an_order_is_one_trace, "shop"),
     (jobs_stay_in_their_trace, "ledger"),
@@ -289,6 +305,7 @@ CASES = [
     (a_hanging_receiver_holds_no_call_up, "ledger"),
     (spans_that_are_refused_do_not_count, "ledger"),
     (prometheus_scrapes_the_methods, "ledger"),
+    (values_beyond_their_limits_are_refused, "ledger"),
 ]
 
 if __name__ == "__main__":
