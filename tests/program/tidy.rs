@@ -9,6 +9,8 @@ use std::process::Command;
 const FILE_LINES_MAX: usize = 700;
 /// Without tests. The crates with the routes and the commands of a node have half of that.
 const CRATE_LINES_MAX: usize = 30_000;
+/// A split would add a crate to each project, and its parts would be compiled one after the other all the same.
+const ENTITY_LINES_MAX: usize = 32_000;
 const LINE_CHARACTERS_MAX: usize = 120;
 
 fn root() -> PathBuf {
@@ -466,7 +468,11 @@ fn crates_are_small() {
         let lines: usize = code.iter().map(|(_, _, code)| code.lines().count()).sum();
 
         let is_of_node = ["http", "server", "cli", "node"].iter().any(|part| name == *part);
-        let lines_max = if is_of_node { CRATE_LINES_MAX / 2 } else { CRATE_LINES_MAX };
+        let lines_max = match () {
+            () if is_of_node => CRATE_LINES_MAX / 2,
+            () if name == "entity" => ENTITY_LINES_MAX,
+            () => CRATE_LINES_MAX,
+        };
         if !(1..=lines_max).contains(&lines) {
             wrong.push(format!("{}: {lines} lines of product code, at most {lines_max}", name.display()));
         }

@@ -236,7 +236,7 @@ impl Activity {
         totals
     }
 
-    /// The keys with the most calls lately, in no order.
+    /// The keys with the most calls lately, the busiest one first.
     pub fn busy_keys(&self, now: Moment) -> Vec<BusyKey> {
         crate::locks::locked(&self.busy_keys).rates(now)
     }

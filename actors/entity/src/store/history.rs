@@ -4,10 +4,13 @@
 //! them up and restore them after a rollback.
 
 use crate::store::rows::{self, Address, EXPIRY, join};
+use crate::store::runs::AwaitKind;
 use bytes::Bytes;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::wire::Wire;
+use ringwork_core::wire::blob::Blob;
+use ringwork_server::operate::runs::EndedRun;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -22,6 +25,33 @@ const RUN_SUFFIX_BYTES: usize = 8 + 16;
 pub(crate) struct KeptCalls(pub(crate) Range<u64>);
 
 impl Wire for KeptCalls {}
+
+/// A run that has ended. Most are never looked at, so their results become text only when they are read.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KeptRun {
+    /// The row in the index has this alone.
+    pub(crate) summary: EndedRun,
+    pub(crate) awaits: Vec<KeptAwait>,
+}
+
+impl Wire for KeptRun {}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KeptAwait {
+    pub(crate) name: String,
+    pub(crate) kind: AwaitKind,
+    pub(crate) begun_ms: u64,
+    pub(crate) ended_ms: Option<u64>,
+    pub(crate) failures: u32,
+    pub(crate) outcome: AwaitOutcome,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum AwaitOutcome {
+    /// A short result, as it was recorded.
+    Value(Blob),
+    Text(String),
+}
 
 pub(crate) fn past_call(address: &Address, number: u64) -> Bytes {
     join(&[&address.past_calls(), &number.to_be_bytes()])

@@ -108,7 +108,10 @@ impl Address {
     }
 
     pub(crate) fn parts(&self) -> (&str, &str) {
-        std::str::from_utf8(&self.0).ok().and_then(|text| text.split_once('\0')).unwrap_or_default()
+        // Each call asks many times. Names are short, so this loop is several times faster than `split_once`.
+        let text = std::str::from_utf8(&self.0).unwrap_or_default();
+        let name_bytes = text.bytes().position(|byte| byte == 0);
+        name_bytes.map(|end| (&text[..end], &text[end + 1..])).unwrap_or_default()
     }
 
     pub(crate) fn entity(&self) -> &str {

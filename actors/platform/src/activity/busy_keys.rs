@@ -1,5 +1,6 @@
 //! Finds the keys with the most calls in bounded memory, with the Space-Saving algorithm (Metwally, Agrawal and El
-//! Abbadi, 2005). A key that has more than one in [`COUNTERS`] of a node's calls is always found.
+//! Abbadi, 2005). Each call is counted, so the counters are divided into small sets, as in a cache. A key is found if
+//! it has more than an eighth of its set's calls, which is about one in 256 of all calls.
 
 use crate::time::Moment;
 use ringwork_core::internal::quarantine::MethodCall;
@@ -7,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const COUNTERS: usize = 64;
+const SETS: usize = 32;
+const COUNTERS_OF_A_SET: usize = 8;
+const REPORTED_KEYS_MAX: usize = 128;
 /// Rates cover the present window and the one before it.
 const WINDOW: Duration = Duration::from_secs(15);
 
@@ -30,38 +33,47 @@ struct Owner {
     inherited: u32,
 }
 
-/// Each counter has the same position in the three lists. Most calls only read the first two, which are compact.
+/// The counters that the keys with some hashes share. Each counter has the same position in the three lists.
 #[derive(Default)]
-struct Window {
-    hashes: Vec<u64>,
-    counts: Vec<u32>,
-    owners: Vec<Owner>,
+struct Set {
+    hashes: [u64; COUNTERS_OF_A_SET],
+    counts: [u32; COUNTERS_OF_A_SET],
+    owners: [Owner; COUNTERS_OF_A_SET],
 }
 
-impl Window {
-    fn count(&mut self, module: &str, key: &[u8]) {
-        let hash = MethodCall::digest(key) ^ MethodCall::digest(module.as_bytes()).rotate_left(1);
+impl Set {
+    fn count(&mut self, hash: u64, module: &str, key: &[u8]) {
         let position = self.hashes.iter().position(|known| *known == hash);
         let position = position.unwrap_or_else(|| self.take_counter(hash, module, key));
-        self.counts[position] += 1;
+        self.counts[position] = self.counts[position].saturating_add(1);
     }
 
-    /// Gives a key a new counter, or else the lowest one.
+    /// Gives a key the lowest counter.
     fn take_counter(&mut self, hash: u64, module: &str, key: &[u8]) -> usize {
-        if self.counts.len() < COUNTERS {
-            self.hashes.push(0);
-            self.counts.push(0);
-            self.owners.push(Owner::default());
-        }
-        let lowest = self.counts.iter().copied().min().unwrap_or(0);
-        let position = self.counts.iter().position(|count| *count == lowest).unwrap_or(0);
+        let position = (0..COUNTERS_OF_A_SET).min_by_key(|position| self.counts[*position]).unwrap_or(0);
 
         let owner = &mut self.owners[position];
         module.clone_into(&mut owner.module);
         key.clone_into(&mut owner.key);
-        owner.inherited = lowest;
+        owner.inherited = self.counts[position];
         self.hashes[position] = hash;
         position
+    }
+}
+
+#[derive(Default)]
+struct Window(Box<[Set; SETS]>);
+
+impl Window {
+    fn count(&mut self, module: &str, key: &[u8]) {
+        let hash = MethodCall::digest(key) ^ MethodCall::digest(module.as_bytes()).rotate_left(1);
+        self.0[hash as usize % SETS].count(hash, module, key);
+    }
+
+    /// The keys with the calls that are certainly their own.
+    fn calls(&self) -> impl Iterator<Item = (&Owner, u32)> {
+        let counters = self.0.iter().flat_map(|set| set.owners.iter().zip(set.counts));
+        counters.filter(|(_, count)| *count > 0).map(|(owner, count)| (owner, count - owner.inherited))
     }
 }
 
@@ -96,10 +108,8 @@ impl BusyKeys {
         self.advance(now);
 
         let mut calls = BTreeMap::<_, u32>::new();
-        for window in [&self.previous, &self.present] {
-            for (owner, count) in window.owners.iter().zip(&window.counts) {
-                *calls.entry((&owner.module, &owner.key)).or_default() += count - owner.inherited;
-            }
+        for (owner, count) in self.previous.calls().chain(self.present.calls()) {
+            *calls.entry((&owner.module, &owner.key)).or_default() += count;
         }
 
         let seconds = now.saturating_sub(self.previous_since).as_secs_f64().max(1.0);
@@ -108,7 +118,10 @@ impl BusyKeys {
             key: String::from_utf8_lossy(key).into_owned(),
             calls_per_second: f64::from(calls) / seconds,
         };
-        calls.into_iter().map(described).collect()
+        let mut rates = Vec::from_iter(calls.into_iter().map(described));
+        rates.sort_by(|one, other| other.calls_per_second.total_cmp(&one.calls_per_second));
+        rates.truncate(REPORTED_KEYS_MAX);
+        rates
     }
 }
 
@@ -126,7 +139,7 @@ mod tests {
 
         let rates = keys.rates(Duration::from_secs(40));
         let busy = Vec::from_iter(rates.iter().filter(|key| key.calls_per_second > 1.0));
-        assert!(rates.len() <= 2 * COUNTERS);
+        assert!(rates.len() <= REPORTED_KEYS_MAX);
         assert_eq!(busy, [&BusyKey { module: "stock".into(), key: "tea".into(), calls_per_second: 50.0 }]);
         assert_eq!(keys.rates(Duration::from_secs(70)), []);
     }

@@ -160,7 +160,7 @@ impl Host for NodeHost {
             };
 
             // The steps of a loop, such as `remind/3`, are measured together.
-            let name = format!("{}/{}", self.workflow, name.split('/').next().unwrap_or_default());
+            let name = [&self.workflow, "/", name.split('/').next().unwrap_or_default()].concat();
             let (module, key) = self.address.parts();
             let subject = Subject { kind: Kind::Step, module, name: &name, key: key.as_bytes() };
             node.modules.activity.attempt(subject, ready_at, &node.clock, work).await

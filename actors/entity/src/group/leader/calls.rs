@@ -170,7 +170,7 @@ impl Leader {
             && let Some(answer) = call.cause.within(|| self.receive_guests(call, method, permit)).transpose()
         {
             self.record_watched_read(&invocation, begun, &answer);
-            self.pause_if_slow(&call.address, begun);
+            self.pause_if_slow(&call.address, self.now().saturating_sub(begun));
             self.count_failure(&call.address, answer.as_ref().err());
             return self.answer(invocation, answer);
         }
@@ -181,8 +181,9 @@ impl Leader {
         invocation.begin_measurement(begun);
         let call = &invocation.call;
         let outcome = call.cause.within(|| self.run_plain(call, method, permit));
-        self.pause_if_slow(&call.address, begun);
-        self.finish(invocation, outcome, None);
+        let ended = self.now();
+        self.pause_if_slow(&call.address, ended.saturating_sub(begun));
+        self.finish(invocation, ended, outcome, None);
     }
 
     fn admit_call(&self, call: &Call, method: Method) -> Result<Permit, Fault> {
@@ -197,8 +198,7 @@ impl Leader {
         Ok(permit.run(&call.address, || running.now_or_never()).ok_or(Fault::NoAnswer)??)
     }
 
-    fn pause_if_slow(&mut self, address: &Address, begun: Moment) {
-        let took = self.now().saturating_sub(begun);
+    fn pause_if_slow(&mut self, address: &Address, took: Duration) {
         if took < SLOW_METHOD {
             return;
         }
@@ -348,7 +348,7 @@ impl Leader {
         let Some(mut lock) = self.locks.by_key.remove(address) else { return };
         if let Some(Holder { invocation, origin, .. }) = lock.holder.take() {
             self.locks.bytes -= invocation.bytes();
-            self.finish(invocation, outcome, origin.as_deref());
+            self.finish(invocation, self.now(), outcome, origin.as_deref());
         }
         self.take_up_queue(address, lock, false);
     }
@@ -384,10 +384,10 @@ impl Leader {
     fn finish(
         &mut self,
         mut invocation: Invocation,
+        ended: Moment,
         outcome: Result<Outcome, Fault>,
         origin: Option<&Origin>,
     ) {
-        let ended = self.now();
         let is_declined = outcome.as_ref().is_ok_and(|outcome| outcome.is_error);
         let changes_key =
             outcome.as_ref().is_ok_and(|outcome| outcome.state.is_some() || outcome.effects.deletes);

@@ -2,12 +2,12 @@
 //! what it describes, so it is committed exactly if that is.
 
 use super::Leader;
-use super::run_status::last_awaits;
+use super::run_status::{last_awaits, shown_awaits};
 use crate::call::method::{MIGRATE, PUT, is_repair};
 use crate::call::protocol::{Call, FoundRuns, Guest, Identity, RunSearch};
 use crate::error::EntityError;
 use crate::store::disk::{Table, parse};
-use crate::store::history::{self, KeptCalls};
+use crate::store::history::{self, KeptCalls, KeptRun};
 use crate::store::placement::HISTORY_FEATURE;
 use crate::store::rows::{self, Address, EXPIRY, join};
 use crate::store::runs::{AwaitKind, Record, Run};
@@ -17,8 +17,11 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::wire::{Wire, stored};
 use ringwork_server::operate::runs::{self, EndedRun, KeyHistory, PastCall};
 
-/// A deletion removes all ended runs of its key at once, so their number is bounded.
-const RUNS_OF_A_KEY_MAX: usize = 100;
+/// A deletion removes all ended runs of its key at once, so the older ones beyond this number are trimmed.
+const KEPT_RUNS_OF_A_KEY: usize = 100;
+/// To find the older ones takes a scan. So only one run in so many trims, chosen by its random id. The chance that a
+/// key gets 200 runs beyond its number is below one in 10^11.
+const RUNS_PER_TRIM: u64 = 8;
 const AWAITS_OF_A_RUN_MAX: usize = 100;
 /// A search with a rare outcome goes on in a further request after so many rows.
 const SEARCHED_ROWS_MAX: usize = 10_000;
@@ -152,15 +155,17 @@ impl Leader {
             awaits: Vec::new(),
         };
 
-        let earlier = self.ended_runs(address)?;
-        let excess = (earlier.len() + 1).saturating_sub(RUNS_OF_A_KEY_MAX);
-        earlier.into_iter().take(excess).for_each(|row| remove_run(row, changes));
+        if run.collection().is_multiple_of(RUNS_PER_TRIM) {
+            let earlier = self.ended_runs(address)?;
+            let excess = (earlier.len() + 1).saturating_sub(KEPT_RUNS_OF_A_KEY);
+            earlier.into_iter().take(excess).for_each(|row| remove_run(row, changes));
+        }
 
         let row = history::ended_run(address, summary.ended_ms, run.id);
         if let Some(index) = history::index_of(&row) {
             changes.insert(index, Some(stored(&summary)?.into()));
         }
-        let whole = EndedRun { awaits: last_awaits(records, AWAITS_OF_A_RUN_MAX), ..summary };
+        let whole = KeptRun { summary, awaits: last_awaits(records, AWAITS_OF_A_RUN_MAX) };
         changes.insert(row, Some(stored(&whole)?.into()));
         Ok(())
     }
@@ -204,8 +209,9 @@ fn values_in<T: Wire>(rows: &Table, range: &KeyRange) -> Result<Vec<T>, StoreErr
 
 pub(super) fn of_key(rows: &Table, address: &Address) -> Result<KeyHistory, StoreError> {
     let calls = rows::between(history::past_call(address, 0), history::past_call(address, u64::MAX));
-    let runs = KeyRange::prefix(&address.ended_runs());
-    Ok(KeyHistory { calls: values_in(rows, &calls)?, runs: values_in(rows, &runs)? })
+    let runs = values_in(rows, &KeyRange::prefix(&address.ended_runs()))?;
+    let shown = |KeptRun { summary, awaits }| EndedRun { awaits: shown_awaits(awaits), ..summary };
+    Ok(KeyHistory { calls: values_in(rows, &calls)?, runs: runs.into_iter().map(shown).collect() })
 }
 
 pub(super) fn find(rows: &Table, search: &RunSearch) -> Result<FoundRuns, StoreError> {

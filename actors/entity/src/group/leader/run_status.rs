@@ -3,6 +3,7 @@
 use super::Leader;
 use crate::call::state::shown;
 use crate::error::EntityError;
+use crate::store::history::{AwaitOutcome, KeptAwait};
 use crate::store::rows::Address;
 use crate::store::runs::{AwaitKind, Record, Run, workflow_of};
 use ringwork_core::module::outbox::Job;
@@ -10,25 +11,42 @@ use ringwork_server::operate::runs::{AwaitStatus, RunStatus};
 
 const SHOWN_RESULT_BYTES_MAX: usize = 200;
 
-pub(super) fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec<AwaitStatus> {
+fn outcome_of(record: &Record) -> AwaitOutcome {
+    let text = match record.end.as_ref().map(|end| &end.value) {
+        Some(Some(value)) if value.len() > SHOWN_RESULT_BYTES_MAX => format!("{} bytes", value.len()),
+        Some(Some(value)) => return AwaitOutcome::Value(value.clone()),
+        Some(None) if record.kind != AwaitKind::Step => "cancelled".to_owned(),
+        _ => record.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
+    };
+    AwaitOutcome::Text(text)
+}
+
+pub(super) fn last_awaits(mut records: Vec<(&str, &Record)>, most: usize) -> Vec<KeptAwait> {
     records.sort_by_key(|(_, record)| {
         (record.end.as_ref().map_or(usize::MAX, |end| end.number), record.begun_ms)
     });
-    let described = records[records.len().saturating_sub(most)..].iter().map(|(name, record)| AwaitStatus {
+
+    let kept = records[records.len().saturating_sub(most)..].iter().map(|(name, record)| KeptAwait {
         name: (*name).to_owned(),
-        kind: record.kind.name().to_owned(),
+        kind: record.kind,
         begun_ms: record.begun_ms,
         ended_ms: record.end.as_ref().map(|end| end.at_ms),
         failures: record.failure.as_ref().map_or(0, |failure| failure.attempts),
-        outcome: match record.end.as_ref().map(|end| &end.value) {
-            Some(Some(value)) if value.len() > SHOWN_RESULT_BYTES_MAX => format!("{} bytes", value.len()),
-            Some(Some(value)) if value.is_empty() => "done".to_owned(),
-            Some(Some(value)) => shown(value).to_string(),
-            Some(None) if record.kind != AwaitKind::Step => "cancelled".to_owned(),
-            _ => record.failure.as_ref().map(|failure| failure.error.clone()).unwrap_or_default(),
-        },
+        outcome: outcome_of(record),
     });
-    described.collect()
+    kept.collect()
+}
+
+pub(super) fn shown_awaits(awaits: Vec<KeptAwait>) -> Vec<AwaitStatus> {
+    let described = |KeptAwait { name, kind, begun_ms, ended_ms, failures, outcome }| {
+        let outcome = match outcome {
+            AwaitOutcome::Value(value) if value.is_empty() => "done".to_owned(),
+            AwaitOutcome::Value(value) => shown(&value).to_string(),
+            AwaitOutcome::Text(text) => text,
+        };
+        AwaitStatus { name, kind: kind.name().to_owned(), begun_ms, ended_ms, failures, outcome }
+    };
+    awaits.into_iter().map(described).collect()
 }
 
 impl Leader {
@@ -78,7 +96,7 @@ impl Leader {
             waits_for: execution.map_or(run.waits_for, |execution| execution.open_labels()),
             due_ms,
             error,
-            awaits,
+            awaits: shown_awaits(awaits),
         })
     }
 }

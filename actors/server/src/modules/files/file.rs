@@ -6,14 +6,12 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{self, AcceptEncoding, Encoding, Header, Quality, Range};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, stream};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::Write;
 use std::sync::Arc;
+use zlib_rs::{DeflateConfig, ReturnCode};
 
 const COMPRESSED_BYTES_MIN: usize = 512;
 /// The HTTP library copies what it gets, so a client that reads slowly would hold a whole file.
@@ -31,6 +29,9 @@ pub(super) struct File {
     gzip: Shared<BoxFuture<'static, Option<Bytes>>>,
 }
 
+/// In zlib, 15 is the largest window, and adding 16 asks for the header and the trailer of gzip.
+const GZIP_WINDOW_BITS: i32 = 15 + 16;
+
 /// `None` if compression gains nothing.
 async fn gzip(content: Bytes, media_type: &str) -> Option<Bytes> {
     let is_compressible = ["text/", "script", "json", "xml", "wasm", "ttf", "sfnt", "icon"]
@@ -41,9 +42,11 @@ async fn gzip(content: Bytes, media_type: &str) -> Option<Bytes> {
     }
 
     let compressed = tokio::task::spawn_blocking(move || {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(&content).ok()?;
-        encoder.finish().ok().filter(|compressed| compressed.len() < content.len())
+        // A result that does not fit is no gain.
+        let mut room = vec![0; content.len() - 1];
+        let config = DeflateConfig { window_bits: GZIP_WINDOW_BITS, ..DeflateConfig::default() };
+        let (compressed, status) = zlib_rs::compress_slice(&mut room, &content, config);
+        (status == ReturnCode::Ok).then(|| compressed.to_vec())
     });
     compressed.await.ok()?.map(Bytes::from)
 }
@@ -130,5 +133,26 @@ impl File {
             move |start| Ok::<_, Infallible>(content.slice(start..length.min(start + PIECE_BYTES)));
         let pieces = stream::iter((0..length).step_by(PIECE_BYTES).map(piece_at));
         answer.content_type(&*self.media_type).body(SizedStream::new(length as u64, pieces))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use zlib_rs::InflateConfig;
+
+    #[tokio::test]
+    async fn text_is_compressed_unless_that_gains_nothing() {
+        let text = Bytes::from("ringwork ".repeat(1000));
+        let compressed = gzip(text.clone(), "text/plain").await.unwrap();
+        assert!(compressed.starts_with(&[0x1f, 0x8b]) && compressed.len() < 100);
+
+        let mut room = vec![0; text.len()];
+        let config = InflateConfig { window_bits: GZIP_WINDOW_BITS };
+        assert_eq!(zlib_rs::decompress_slice(&mut room, &compressed, config).0, &text[..]);
+
+        let noise =
+            (0..1000_u64).flat_map(|number| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()).to_le_bytes());
+        assert_eq!(gzip(noise.collect(), "text/plain").await, None);
     }
 }
