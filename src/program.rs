@@ -11,6 +11,8 @@ use ringwork_node::program;
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 
+pub use ringwork_node::program::{NotHosted, RunningNode};
+
 const ABOUT: &str = "A masterless runtime for replicated services: entities and modules of your own, \
     with chat, kv and search included";
 const FIRST_STEPS: &str = "\
@@ -31,6 +33,14 @@ pub fn ringwork() -> ExitCode {
 /// flags of `ringwork start`. It has all commands of `ringwork`: `dev` runs a cluster of it on this machine.
 pub fn run(modules: Modules) -> ExitCode {
     program::run(built_in().extend(modules))
+}
+
+/// Like [`run`], within an `async` program: see [`ringwork_node::program::run_beside`].
+pub async fn run_beside(
+    modules: impl FnOnce() -> Modules + Send + 'static,
+    application: impl AsyncFnOnce(RunningNode) -> Result<(), Box<dyn std::error::Error>>,
+) -> ExitCode {
+    program::run_beside(|| built_in().extend(modules()), application).await
 }
 
 fn command_line() -> clap::Command {

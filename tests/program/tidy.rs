@@ -302,6 +302,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "store::locations",
             "store::placement",
             "store::view",
+            "store::calendar",
             "store::jobs",
             "store::indexes",
             "store::migrations",
@@ -310,6 +311,7 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "store::item",
             "store::archive",
             "call",
+            "call::existing",
             "call::protocol",
             "call::encoding",
             "call::growth",
@@ -485,7 +487,10 @@ fn services_need_only_their_own_crates() {
     for (package, unneeded) in [
         ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft", "serde_path_to_error"][..]),
         ("ringwork", &["noraft", "opentelemetry"]),
-        ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim", "opentelemetry"]),
+        (
+            "ringwork-entity",
+            &["ringwork-kv", "tantivy", "ringwork-sim", "opentelemetry", "croner", "reqwest"],
+        ),
         ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
         ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
     ] {

@@ -2,7 +2,7 @@
 //! shutdown. The server itself is in [`ringwork_server::server`].
 
 use clap::{Args, Parser};
-use futures_util::future::select_all;
+use futures_util::future::{OptionFuture, select_all};
 use ringwork_cluster::context::run_time_settings::RunTimeSetting;
 use ringwork_platform::open_files;
 use ringwork_runtime::node::Ending;
@@ -182,7 +182,7 @@ async fn any(signals: &mut [Signal]) {
 
 async fn serve(
     arguments: &StartArguments,
-    modules: Modules,
+    mut modules: Modules,
     settings: &Settings,
     log_level: RunTimeSetting,
     stop_signals: &mut [Signal],
@@ -198,6 +198,7 @@ async fn serve(
         salvaged_directory: arguments.salvage.clone(),
         dropped_modules: arguments.drop_module.clone(),
     };
+    let application = modules.replace_application(None);
     let served = server::serve_as_process(settings, recovery, vec![log_level], modules).await;
     let served = served.map_err(|e| failed(e.to_string()))?;
     let core = served.node().core();
@@ -212,8 +213,12 @@ async fn serve(
     );
     print_examples(settings, &served);
 
+    let (stopping, is_stopping) = tokio::sync::watch::channel(false);
+    let mut application = application.map(|begin| begin(served.node(), served.address(), is_stopping));
+    let mut ended = None;
     let mut starts_again = false;
     tokio::select! {
+        Some(result) = OptionFuture::from(application.as_mut()) => ended = Some(result),
         () = any(stop_signals) => {}
         () = cut(lifeline.as_mut()) => {}
         ending = served.ending() => match ending {
@@ -230,8 +235,21 @@ async fn serve(
         },
     }
     tracing::info!(target: LOG_TARGET, "stopping: new work is refused, what is under way is finished");
+    let stop_both = async {
+        // The requests of the program around the node still need that node.
+        stopping.send_replace(true);
+        let timeout = settings.http.shutdown_timeout.duration();
+        if let Some(application) = application.filter(|_| ended.is_none()) {
+            ended = tokio::time::timeout(timeout, application).await.ok();
+            if ended.is_none() {
+                tracing::warn!(target: LOG_TARGET, "the application has not ended within {timeout:?}");
+            }
+        }
+        stop(served, log).await?;
+        ended.unwrap_or(Ok(())).map_err(failed)
+    };
     tokio::select! {
-        stopped = stop(served, log) => stopped?,
+        stopped = stop_both => stopped?,
         () = any(stop_signals) => {
             tracing::warn!(target: LOG_TARGET, "stopped at once by a second signal");
             log.finish();

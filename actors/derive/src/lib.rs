@@ -1,5 +1,7 @@
-//! `#[derive(Item)]`: see `ringwork_core::module::item`. This crate reads the struct and its `#[item(…)]` attributes.
+//! `#[derive(Item)]` and `#[derive(Ordered)]`: see `ringwork_core::module::item`. This crate reads the struct and its `#[item(…)]` attributes.
 //! What the fields mean is decided by their types, in core.
+
+mod ordered;
 
 use proc_macro_crate::{FoundCrate, crate_name};
 use proc_macro2::{Span, TokenStream};
@@ -21,6 +23,17 @@ use syn::{Data, DeriveInput, Error, Fields, Ident, LitStr, Type, parse_macro_inp
 pub fn derive_item(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
     item(&input).unwrap_or_else(Error::into_compile_error).into()
+}
+
+/// Lets a struct or an enum be the key of a map, the term of an index, or the id of an item. Its stored order is that
+/// of a derived `Ord`.
+///
+/// Variants can be added at the end. Stored keys are refused after variants or fields have moved, and after one is
+/// renamed without `#[ordered(formerly = "OldName")]`.
+#[proc_macro_derive(Ordered, attributes(ordered))]
+pub fn derive_ordered(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    let input = parse_macro_input!(input as DeriveInput);
+    ordered::expand(&input, &core_path()).unwrap_or_else(Error::into_compile_error).into()
 }
 
 #[derive(PartialEq, Eq, Clone, Copy)]

@@ -162,6 +162,11 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 fn is_declined(reply: &#reply) -> bool {
                     __ringwork::Type::<#reply>::OF.is_error(reply)
                 }
+
+                #[inline]
+                fn returns_result() -> bool {
+                    __ringwork::Type::<#reply>::OF.is_result()
+                }
             }
 
             impl __ringwork::Handle for #message {

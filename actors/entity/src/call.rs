@@ -12,6 +12,7 @@ pub(crate) mod context;
 pub(crate) mod coverage;
 pub(crate) mod encoding;
 pub(crate) mod entity;
+pub(crate) mod existing;
 pub(crate) mod feed;
 pub(crate) mod fields;
 pub(crate) mod flow;

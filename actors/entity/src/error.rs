@@ -117,6 +117,13 @@ impl From<WireError> for EntityError {
     }
 }
 
+/// For `?` in a method or a step whose error is a text.
+impl From<EntityError> for String {
+    fn from(error: EntityError) -> Self {
+        error.to_string()
+    }
+}
+
 impl From<EntityError> for Problem {
     fn from(error: EntityError) -> Self {
         match error {

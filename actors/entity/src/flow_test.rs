@@ -1,8 +1,9 @@
 //! Runs workflows in a unit test: the keys are in memory, steps have stubs, and the test moves the clock.
 
-use crate::call::context::{Context, Schedule, SharedValues};
+use crate::call::context::{Context, KnownJobs, Schedule, SharedValues};
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Value};
+use crate::call::existing::{ABSENT, IF_EXISTS};
 use crate::call::flow::Workflow;
 use crate::call::flow::execution::{Execution, Turn};
 use crate::call::flow::host::{AnyState, Attempt, Host, KeyState, Outbound};
@@ -35,6 +36,8 @@ struct World {
     ids: Cell<u128>,
     shared: RefCell<SharedValues>,
     states: RefCell<BTreeMap<(String, String), AnyState>>,
+    /// The keys that exist, with their timers and runs.
+    existing: RefCell<BTreeMap<(String, String), KnownJobs>>,
     stubs: RefCell<BTreeMap<String, Stub>>,
     /// The starts and cancellations that methods have asked for, and whether one has deleted the key.
     orders: RefCell<Vec<(Job, Schedule)>>,
@@ -46,7 +49,7 @@ struct World {
 }
 
 impl World {
-    /// `method` also returns whether it has declined.
+    /// `method` also returns whether it has changed nothing, because it only reads or has declined.
     fn call_method<T>(
         &self,
         address: (String, String),
@@ -56,8 +59,12 @@ impl World {
         let state =
             self.states.borrow_mut().entry(address.clone()).or_insert_with(|| Rc::new(new().into())).clone();
         let mut context = Context::without_node(&address.1, self.new_id(), self.now_ms(), self.shared());
-        let (reply, is_declined) = method(&mut **state.borrow_mut(), &mut context);
-        if is_declined {
+        let known = self.existing.borrow().get(&address).cloned();
+        context.exists = known.is_some();
+        context.known_jobs = known.unwrap_or_default();
+
+        let (reply, has_changed_nothing) = method(&mut **state.borrow_mut(), &mut context);
+        if has_changed_nothing {
             return reply;
         }
 
@@ -65,6 +72,9 @@ impl World {
         let effects = context.finish().unwrap_or_else(|error| panic!("{error}"));
         if effects.deletes {
             state.replace(new());
+            self.existing.borrow_mut().remove(&address);
+        } else {
+            self.existing.borrow_mut().entry(address.clone()).or_default().apply(&effects);
         }
         if address == self.own {
             self.is_deleted.update(|is_deleted| is_deleted || effects.deletes);
@@ -105,9 +115,13 @@ impl Host for World {
             let action = &call.action;
             let address = (action.service.clone(), String::from_utf8_lossy(&action.key).into_owned());
             let reply = self.call_method(address, call.new_state, |state, context| {
-                let applied = (call.apply)(&action.body, state, context);
-                applied
-                    .unwrap_or_else(|| panic!("{} awaits something, so it needs the simulator", action.name))
+                if action.name.starts_with(IF_EXISTS) && !context.exists {
+                    return (ABSENT.into(), true);
+                }
+
+                let (reply, is_declined) = (call.apply)(&action.body, state, context)
+                    .unwrap_or_else(|| panic!("{} awaits something, so it needs the simulator", action.name));
+                (reply, is_declined || !call.writes)
             });
 
             // As on a node, the run learns of a deletion or a cancellation before the reply.
@@ -249,6 +263,7 @@ impl<E: Registered> FlowTest<E> {
             let name = name_of(&job);
             match (schedule, self.runs.iter_mut().find(|started| started.run.name == name)) {
                 (Schedule::CancelRun, Some(started)) => started.run.is_cancelled = true,
+                (Schedule::TerminateRun, Some(_)) => self.runs.retain(|started| started.run.name != name),
                 (Schedule::Run(_), Some(_)) => {
                     panic!("the run {name:?} of this key has not ended; choose another name")
                 }
@@ -296,7 +311,14 @@ impl<E: Registered> FlowTest<E> {
 
         match execution.turn(Some(started.run.clone()), u64::MAX) {
             Turn::Stopped(why) => panic!("the run {:?} is stuck: {why}", started.run.name),
-            Turn::Ended => return false,
+            Turn::Ended => {
+                world
+                    .existing
+                    .borrow_mut()
+                    .get_mut(&world.own)
+                    .map(|jobs| jobs.runs.remove(&started.run.name));
+                return false;
+            }
             Turn::Busy => started.execution = Some(execution),
             Turn::Idle => {
                 (started.due_ms, started.run.waits_for) = (execution.waits().due_ms, execution.open_labels());

@@ -26,6 +26,7 @@ pub mod internal {
     pub use crate::call::entity::{OwnKey, RunCall};
     pub use crate::call::fields::Fields;
     pub use crate::call::flow::{Ending, Flow, Start, Workflow};
+    pub use crate::call::following::event;
     pub use crate::call::method::apply;
     pub use crate::call::method::{Allow, Guarding, TellPresence};
     pub use crate::call::query::{IndexQuery, Indexed, query};
@@ -57,6 +58,11 @@ impl<T> Type<T> {
 }
 
 impl<T: Serialize, E: Serialize> Type<Result<T, E>> {
+    /// It is one.
+    pub fn is_result(&self) -> bool {
+        true
+    }
+
     /// Whether the call is undone.
     pub fn is_error(&self, reply: &Result<T, E>) -> bool {
         reply.is_err()
@@ -88,6 +94,10 @@ impl<T: JsonSchema> Type<T> {
 /// The methods of [`Type`] for all other types.
 #[allow(missing_docs)]
 pub trait AnyType<T> {
+    fn is_result(&self) -> bool {
+        false
+    }
+
     fn is_error(&self, _: &T) -> bool {
         false
     }

@@ -1,7 +1,7 @@
 //! Runs the methods of one key in a unit test as a node does: on stored bytes, with all limits, and with rollbacks.
 
 use crate::call::collection::scope::Access;
-use crate::call::context::Context;
+use crate::call::context::{Context, KnownJobs};
 use crate::call::encoding;
 use crate::call::entity::{Message, Target};
 use crate::call::method::{Input, Kind, Method};
@@ -27,6 +27,7 @@ struct Stored {
     address: Address,
     state: Option<Bytes>,
     elements: Rc<View>,
+    jobs: KnownJobs,
     calls: u128,
     context: Box<dyn Fn(&str) -> Context>,
 }
@@ -36,7 +37,10 @@ impl Stored {
         self.calls += 1;
         let id = CallId::take(&mut &self.calls.to_be_bytes()[..]).unwrap_or_default();
         let access = Access::new(self.elements.clone(), self.address.clone(), id);
-        let context = (self.context)(self.address.key());
+        let mut context = (self.context)(self.address.key());
+        context.exists = self.state.is_some();
+        context.known_jobs.timers.extend(self.jobs.timers.clone());
+        context.known_jobs.runs.extend(self.jobs.runs.clone());
 
         let running =
             method.run(Input { stored: self.state.clone(), arguments: arguments.into(), context, access });
@@ -44,6 +48,7 @@ impl Stored {
             || EntityError::Failed(format!("{} awaits something, so it needs the simulator", method.name));
         let outcome = running.now_or_never().ok_or_else(awaits)??;
 
+        self.jobs.apply(&outcome.effects);
         if outcome.effects.deletes || outcome.state.is_some() {
             self.state = outcome.state.map(Bytes::from);
         }
@@ -108,6 +113,7 @@ impl<E: Registered> KeyTest<E> {
             address: Address::new(E::NAME, key.as_bytes()).unwrap_or_else(|error| panic!("{error}")),
             state: None,
             elements: Rc::new(View::in_memory().unwrap_or_else(|error| panic!("{error}"))),
+            jobs: KnownJobs::default(),
             calls: 0,
             context: Box::new(|key| Context::for_test(key, 0)),
         };

@@ -37,17 +37,20 @@ pub use ringwork_node::{declare, internal, modules, node, prelude, program, serv
 
 /// What a program with entities needs, in one import.
 pub mod entities {
-    pub use crate::call::client::{Entities, Key, Request};
-    pub use crate::call::collection::{Log, Map};
+    pub use crate::call::client::{Entities, ExistingKey, Key, Request};
+    pub use crate::call::collection::{ElementMut, Log, Map, MapEntry};
     pub use crate::call::context::Context;
     pub use crate::call::entity::{Entity, OwnKey, Recipient, RunCall, TimerCall};
-    pub use crate::call::flow::{AwaitName, Cancelled, Flow, FlowCall, FlowKey, FlowStep};
+    pub use crate::call::flow::{
+        AwaitName, Cancelled, ExistingFlowKey, Flow, FlowCall, FlowKey, FlowStep, StepError,
+    };
     pub use crate::call::following::{Event, Follower, Watcher};
     pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
     pub use crate::flow_test::FlowTest;
     pub use crate::key_test::{KeyTest, TestedKey};
-    pub use crate::service::registration::{HostEntities, ServeEntities};
+    pub use crate::service::registration::{HostEntities, ReachEntities, ServeEntities};
+    pub use ringwork_core::module::item::order::Ordered;
     pub use ringwork_entity_macro::include_folder;
     pub use ringwork_node::modules::Visitor;
     #[doc(no_inline)]

@@ -4,6 +4,7 @@
 //! [`jobs`], [`indexes`], [`runs`], [`item`], [`archive`].
 
 pub(crate) mod archive;
+pub(crate) mod calendar;
 pub(crate) mod disk;
 pub(crate) mod history;
 pub(crate) mod indexes;

@@ -60,6 +60,7 @@ pub mod modules {
 
 /// The `main` of a node program, with the commands for operators and those that its modules add.
 pub mod program {
+    pub use crate::beside::{NotHosted, RunningNode, run_beside};
     #[doc(inline)]
     pub use ringwork_cli::program::run;
     #[doc(hidden)]

@@ -3,6 +3,10 @@
 //!
 //! This crate is internal: any release may change it. `ringwork-core` has the paths that earlier releases promised.
 
+// This crate and ringwork-signals are the first ones of ringwork that are compiled.
+#[cfg(not(unix))]
+compile_error!("ringwork needs Linux or macOS. On Windows, build and run it in WSL: `wsl --install`");
+
 pub mod ids;
 pub mod limits;
 pub mod placement;

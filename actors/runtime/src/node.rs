@@ -58,7 +58,7 @@ use tokio::sync::oneshot;
 
 type Start = Box<dyn FnOnce(Arc<NodeCore>) -> StartedService>;
 /// The handles through which services are called, by module type.
-type Handles = BTreeMap<TypeId, Box<dyn Any>>;
+type Handles = BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>;
 
 /// A service that the node will host.
 struct ServiceStart {
@@ -74,7 +74,7 @@ struct ServiceStart {
 }
 
 struct StartedService {
-    handle: Box<dyn Any>,
+    handle: Arc<dyn Any + Send + Sync>,
     hosted: Arc<dyn HostedService>,
     reachable: Arc<dyn Reachable>,
     properties: Vec<RunTimeSetting>,
@@ -118,7 +118,7 @@ impl NodeBuilder {
             let core = Arc::new(ServiceCore::<V>::new(node, config));
             let (for_master, for_repair) = (core.clone(), core.clone());
             StartedService {
-                handle: Box::new(core.clone()),
+                handle: core.clone(),
                 properties: core.properties(),
                 reachable: core.clone(),
                 hosted: Arc::new(Hosting(core)),
@@ -185,6 +185,22 @@ pub struct Node {
     lock: Option<identity::DirectoryLock>,
 }
 
+fn service_in<V: Vnode>(handles: &Handles) -> Option<Service<V>> {
+    handles.get(&TypeId::of::<V>())?.clone().downcast::<ServiceCore<V>>().ok().map(Service::new)
+}
+
+/// See [`Node::service_finder`].
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct ServiceFinder(Arc<Handles>);
+
+impl ServiceFinder {
+    /// `None` if the node does not host the module.
+    pub fn find<V: Vnode>(&self) -> Option<Service<V>> {
+        service_in(&self.0)
+    }
+}
+
 impl Node {
     /// Begins to build a node with these options.
     pub fn builder(options: NodeOptions) -> NodeBuilder {
@@ -214,8 +230,13 @@ impl Node {
 
     /// The handle through which module `V` is called; `None` if the node does not host it.
     pub fn service<V: Vnode>(&self) -> Option<Service<V>> {
-        let handle = self.services.get(&TypeId::of::<V>())?;
-        handle.downcast_ref::<Arc<ServiceCore<V>>>().map(|core| Service::new(core.clone()))
+        service_in(&self.services)
+    }
+
+    /// Does what [`Self::service`] does, on any thread.
+    #[doc(hidden)]
+    pub fn service_finder(&self) -> ServiceFinder {
+        ServiceFinder(Arc::new(self.services.clone()))
     }
 
     /// The interface for operators.

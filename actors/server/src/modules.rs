@@ -288,7 +288,13 @@ pub struct Modules {
     /// `None` in the program `ringwork`, and in an embedded node that states none.
     identity: Option<ProgramIdentity>,
     log_layers: Vec<LogLayer>,
+    application: Option<Application>,
 }
+
+/// Begins the program around a node. It gets the node's HTTP address, and a flag that is raised when it has to end.
+#[doc(hidden)]
+pub type Application =
+    Box<dyn FnOnce(&Node, SocketAddr, tokio::sync::watch::Receiver<bool>) -> Later<Result<(), String>>>;
 
 /// Builds a module from the node's settings.
 type MakeModule = Box<dyn FnOnce(&Settings) -> Result<Module, String>>;
@@ -385,6 +391,12 @@ impl Modules {
     #[doc(hidden)]
     pub fn take_log_layers(&mut self) -> Vec<LogLayer> {
         std::mem::take(&mut self.log_layers)
+    }
+
+    /// Sets or removes the program around the node, and returns the one that it had.
+    #[doc(hidden)]
+    pub fn replace_application(&mut self, application: Option<Application>) -> Option<Application> {
+        std::mem::replace(&mut self.application, application)
     }
 
     /// Adds a module.
@@ -484,6 +496,7 @@ impl Modules {
         self.sections.extend(others.sections);
         self.log_layers.extend(others.log_layers);
         self.identity = self.identity.or(others.identity);
+        self.application = self.application.or(others.application);
         for other in others.commands {
             if !self.has_command(other.command.get_name()) {
                 self.commands.push(other);

@@ -3,6 +3,9 @@
 //! This is the only unsafe code of ringwork: no library offers a handler that waits without it. The handler writes to
 //! a socket and waits for an answer. Then it puts the earlier handlers back, and the process ends as it would have.
 
+#[cfg(not(unix))]
+compile_error!("ringwork needs Linux or macOS. On Windows, build and run it in WSL: `wsl --install`");
+
 use libc::{c_int, c_void, siginfo_t};
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;

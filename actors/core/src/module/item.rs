@@ -105,19 +105,24 @@ pub(crate) fn prefixed(key: &[u8], id: &[u8]) -> Vec<u8> {
 /// The name of a type without the modules that it is in. For the derived implementations.
 #[doc(hidden)]
 pub fn type_name<T: ?Sized>() -> String {
-    let mut short = String::new();
-    let mut word = String::new();
-    for letter in std::any::type_name::<T>().chars() {
-        if letter.is_alphanumeric() || letter == '_' {
-            word.push(letter);
-        } else if letter == ':' {
-            word.clear();
-        } else {
-            short.push_str(&std::mem::take(&mut word));
-            short.push(letter);
+    without_modules(std::any::type_name::<T>())
+}
+
+fn without_modules(name: &str) -> String {
+    let mut short = String::with_capacity(name.len());
+    let mut word_begins = 0;
+    for letter in name.chars() {
+        if letter == ':' {
+            short.truncate(word_begins);
+            continue;
+        }
+
+        short.push(letter);
+        if !(letter.is_alphanumeric() || letter == '_') {
+            word_begins = short.len();
         }
     }
-    short + &word
+    short
 }
 
 /// Serializes an item by its fields. For the derived implementations.
@@ -142,6 +147,8 @@ pub fn deserialize<'de, I: ItemFields, D: Deserializer<'de>>(deserializer: D) ->
 pub mod derived {
     pub use super::field::{Field, Max};
     pub use super::fields::Fields;
+    pub use super::order::Ordered;
+    pub use super::order::shape::Shape;
     pub use super::{ItemFields, deserialize, serialize, stored_key, type_name};
     pub use crate::clock::hybrid::HybridTime;
     pub use crate::module::vnode::Item;

@@ -251,6 +251,14 @@ impl Caller {
             .map_err(|outdated| EntityError::before_upgrade("the history of keys and runs", &outdated))
     }
 
+    pub(crate) fn require_calendar(&self) -> Result<(), EntityError> {
+        self.support(placement::CALENDAR_FEATURE).map_err(|outdated| {
+            EntityError::Refused(format!(
+                "calendar timers need a program with the feature `calendar` on {outdated}; finish the deploy first"
+            ))
+        })
+    }
+
     pub(crate) fn require_migrations(&self) -> Result<(), EntityError> {
         self.support(ringwork_core::internal::features::TYPED_VALUES)
             .map_err(|outdated| EntityError::before_upgrade("migrations and repairs of elements", &outdated))

@@ -1,11 +1,11 @@
 //! How a program calls entities, and follows their events.
 
 use crate::call::caller::{Caller, WITHIN};
-use crate::call::encoding;
 use crate::call::entity::{Entity, Message, Target, Value};
 use crate::call::inner_calls::{Begun, Digests, Origin};
-use crate::call::protocol::{Call, Guest, Identity, Purpose, Task, Visit};
+use crate::call::protocol::{Call, Guest, Identity, Purpose, Read, Task, Visit};
 use crate::call::state::for_digest;
+use crate::call::{encoding, existing};
 use crate::error::EntityError;
 use crate::store::disk::GroupId;
 use crate::store::rows::Address;
@@ -18,7 +18,9 @@ use ringwork_http::visitors::quota::Quota;
 use sha1::{Digest, Sha1};
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
@@ -53,6 +55,22 @@ impl<E: Entity> Entities<E> {
     /// The entity with this key. It has a method for each of its calls, which returns a [`Request`].
     pub fn at(&self, key: impl AsRef<str>) -> E::Client<Key> {
         E::client(self.key(key.as_ref()))
+    }
+
+    /// Like [`Self::at`], but a call returns `None`, and creates nothing, if the key does not exist.
+    pub fn existing(&self, key: impl AsRef<str>) -> E::Client<ExistingKey> {
+        E::client(ExistingKey(self.key(key.as_ref())))
+    }
+
+    /// Whether a key has been written, and not been deleted since.
+    pub async fn exists(&self, key: impl AsRef<str>) -> Result<bool, EntityError> {
+        let address = Address::new(E::NAME, key.as_ref().as_bytes())?;
+        let group = self.caller.layout().await?.group_of(&address);
+        let state: Option<Blob> = self.caller.read(group, Read::Row(Blob(address.state()))).await?;
+
+        // An `async` method that runs again may get another answer.
+        self.origin.as_ref().inspect(|origin| origin.note_read(&[state.is_some().into()]));
+        Ok(state.is_some())
     }
 
     pub(crate) fn key(&self, key: &str) -> Key {
@@ -100,8 +118,7 @@ impl Key {
             Ok(Call::new(address, method.to_owned(), arguments.into(), identity))
         });
 
-        let (once, quota, takes_context) = Default::default();
-        Request { caller, origin, call, once, within: WITHIN, quota, takes_context, is_declined: |_| false }
+        Request::new(caller, origin, call)
     }
 }
 
@@ -112,6 +129,26 @@ impl Target for Key {
         self.with_arguments::<M>(encoding::arguments(&message))
     }
 }
+
+/// See [`Entities::existing`].
+pub struct ExistingKey(Key);
+
+impl Target for ExistingKey {
+    type Output<R> = Request<Option<R>>;
+
+    fn take<M: Message>(self, message: M) -> Request<Option<M::Reply>> {
+        Request {
+            takes_context: M::TAKES_CONTEXT,
+            is_declined: |reply| reply.as_ref().is_some_and(M::is_declined),
+            read: Some(existing::read_reply),
+            ..self.0.request(&existing::marked(M::NAME), M::WRITES, encoding::arguments(&message))
+        }
+    }
+}
+
+/// Decodes a reply.
+pub(crate) type ReadReply<R> = fn(&[u8]) -> Result<R, String>;
+type Replying<R> = BoxFuture<'static, Result<R, EntityError>>;
 
 /// A call that is sent when it is awaited. It takes effect at most once.
 #[must_use = "a call is sent when it is awaited"]
@@ -125,9 +162,19 @@ pub struct Request<R> {
     pub(crate) quota: Option<Arc<Quota>>,
     pub(crate) takes_context: bool,
     is_declined: fn(&R) -> bool,
+    /// `None` for a plain `R`.
+    read: Option<ReadReply<R>>,
+    /// It is set by the first poll. The mutex is never locked, and only keeps a request `Sync`.
+    replying: Mutex<Option<Replying<R>>>,
 }
 
 impl<R> Request<R> {
+    fn new(caller: Arc<Caller>, origin: Option<Arc<Origin>>, call: Result<Call, EntityError>) -> Self {
+        let (once, quota, takes_context, read, replying) = Default::default();
+        let is_declined = |_: &R| false;
+        Self { caller, origin, call, once, within: WITHIN, quota, takes_context, is_declined, read, replying }
+    }
+
     /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
     pub fn once(self, idempotency_key: impl Into<String>) -> Self {
         Self { once: Some((idempotency_key.into(), None)), ..self }
@@ -306,6 +353,12 @@ async fn send_inner(
 }
 
 impl<R: Value> Request<R> {
+    /// The call as a boxed future. A request is a future itself, so this is seldom needed.
+    pub fn into_future(self) -> BoxFuture<'static, Result<R, EntityError>> {
+        // After a write, every other error would promise that nothing has changed.
+        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
+    }
+
     /// The inner error says that the call has run, and why its reply cannot be read.
     pub(crate) async fn reply(self) -> Result<Result<R, String>, EntityError> {
         let call = self.call?;
@@ -320,7 +373,7 @@ impl<R: Value> Request<R> {
         }
 
         let (encoded, place) = sent?;
-        let reply = value::read(&encoded).map_err(|error| {
+        let reply = self.read.unwrap_or(value::read)(&encoded).map_err(|error| {
             tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
             format!("the reply cannot be read; has its type changed? {error}")
         });
@@ -339,12 +392,18 @@ impl<R: Value> Request<R> {
     }
 }
 
-impl<R: Value> IntoFuture for Request<R> {
+impl<R: Value> Future for Request<R> {
     type Output = Result<R, EntityError>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        // After a write, every other error would promise that nothing has changed.
-        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
+    fn poll(mut self: Pin<&mut Self>, context: &mut std::task::Context<'_>) -> Poll<Self::Output> {
+        let started = self.replying.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let mut replying = started.unwrap_or_else(|| {
+            let sent = Self::new(self.caller.clone(), None, Err(EntityError::Unknown));
+            std::mem::replace(&mut *self, sent).into_future()
+        });
+
+        let polled = replying.as_mut().poll(context);
+        self.replying = Mutex::new(Some(replying));
+        polled
     }
 }

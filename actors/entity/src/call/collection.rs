@@ -3,6 +3,7 @@
 //! The macro does not see the struct, so all happens through serde. In the state a collection is only a [`Handle`].
 //! Decoding the state connects it with the key's rows, and encoding it collects the changes: see [`scope`].
 
+mod borrowed;
 mod conversion;
 mod elements;
 mod handle;
@@ -13,6 +14,7 @@ pub(crate) mod scope;
 mod tests;
 mod untyped;
 
+pub use borrowed::{ElementMut, MapEntry};
 pub use conversion::Collection;
 pub(crate) use conversion::{load, load_given};
 pub(crate) use handle::{Handle, Shape};

@@ -1,5 +1,9 @@
 //! What a method can do besides changing its state. All of it is collected, and stored together with the state.
 
+mod lookups;
+
+pub(crate) use lookups::{KnownJobs, StoredJobs};
+
 use crate::call::caller::Caller;
 use crate::call::client::Entities;
 use crate::call::encoding::check_nesting;
@@ -8,7 +12,7 @@ use crate::call::growth;
 use crate::call::inner_calls::Origin;
 use crate::call::protocol::Call;
 use crate::error::EntityError;
-use crate::store::jobs::Beat;
+use crate::store::jobs::{Beat, Repeat};
 use crate::store::rows::KEY_BYTES_MAX;
 use crate::store::runs::{self, NAME_BYTES_MAX};
 use ringwork_core::module::call_id::CallId;
@@ -38,18 +42,18 @@ pub(crate) fn shared_value<T: Any>(shared: &SharedValues) -> Rc<T> {
 }
 
 /// When a job runs, apart from its time.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schedule {
     Independent,
     /// After the earlier messages to its key. Later ones may pass it if it keeps failing, unless it is strict.
     Ordered,
     Strict,
     /// With the time of the first beat as it was given, which may be long ago.
-    Repeating(Beat, u64),
+    Repeating(Repeat, u64),
     /// It starts a workflow of this entity.
     Run(&'static str),
-    /// It only names a run.
+    /// These two only name a run.
     CancelRun,
+    TerminateRun,
 }
 
 #[derive(Default)]
@@ -107,6 +111,11 @@ pub struct Context {
     pub(crate) missed_beats: u64,
     pub(crate) last_event_id: u64,
     pub(crate) starter: Starter,
+    /// Whether the key had a state when the call began.
+    pub(crate) exists: bool,
+    /// The timers and runs of the key: on a node, and in a unit test.
+    pub(crate) stored_jobs: Option<StoredJobs>,
+    pub(crate) known_jobs: KnownJobs,
     caller: Option<Arc<Caller>>,
     origin: Option<Arc<Origin>>,
     shared: SharedValues,
@@ -139,6 +148,9 @@ impl Context {
             missed_beats: 0,
             last_event_id: 0,
             starter: Starter::new(id, now_ms),
+            exists: false,
+            stored_jobs: None,
+            known_jobs: KnownJobs::default(),
             caller: None,
             origin: None,
             shared,
@@ -303,7 +315,32 @@ impl Context {
         self.change_timer(
             name,
             Some((delay, call.0)),
-            Schedule::Repeating(Beat { due_ms, period_ms }, first_ms),
+            Schedule::Repeating(Repeat::Interval(Beat { due_ms, period_ms }), first_ms),
+        );
+    }
+
+    /// Sets a timer that fires at the times of a cron pattern in a time zone, as in `"30 9 * * MON-FRI"` and
+    /// `"Europe/Berlin"`. It needs the feature `calendar`. Otherwise it is like [`Self::set_interval_at`].
+    ///
+    /// A fixed time that daylight saving time skips fires at the end of the gap, and one that occurs twice fires once.
+    #[cfg(feature = "calendar")]
+    pub fn set_cron(&mut self, name: &str, pattern: &str, time_zone: &str, call: TimerCall) {
+        use crate::store::calendar::{CalendarBeat, times};
+
+        let due_ms = match times(pattern, time_zone).and_then(|next_after| next_after(self.now_ms)) {
+            Ok(due_ms) => due_ms,
+            Err(why) => {
+                self.error.get_or_insert(EntityError::Wrong(why));
+                return;
+            }
+        };
+
+        let beat = CalendarBeat { due_ms, pattern: pattern.to_owned(), zone: time_zone.to_owned() };
+        let delay = Duration::from_millis(due_ms.saturating_sub(self.now_ms));
+        self.change_timer(
+            name,
+            Some((delay, call.0)),
+            Schedule::Repeating(Repeat::Calendar(Box::new(beat)), due_ms),
         );
     }
 
@@ -321,6 +358,22 @@ impl Context {
     pub fn run(&mut self, name: &str, call: RunCall) {
         self.change_run(name, (call.effect)(name), Schedule::Run(call.entity));
         self.refuse_deleted_runs();
+    }
+
+    /// Like [`Self::run`], but does nothing if the key has a run of this name. Returns whether it starts one.
+    pub fn run_unless_running(&mut self, name: &str, call: RunCall) -> bool {
+        let starts = !self.has_run(name);
+        if starts {
+            self.run(name, call);
+        }
+        starts
+    }
+
+    /// Like [`Self::run`], but first terminates a run of this name. That one ends at once and undoes nothing, though a
+    /// step or a call that it has begun may still take effect.
+    pub fn restart_run(&mut self, name: &str, call: RunCall) {
+        self.change_run(name, Outgoing::new("", name.as_bytes(), Some(""), &()), Schedule::TerminateRun);
+        self.run(name, call);
     }
 
     /// Lets the waits of a run return `Cancelled` from now on, if there is one of this name. Its steps and calls go on,
@@ -379,6 +432,23 @@ impl Context {
         Self { missed_beats, ..self }
     }
 
+    /// Lets [`Self::exists`] return true.
+    pub fn with_existing_key(self) -> Self {
+        Self { exists: true, ..self }
+    }
+
+    /// Lets [`Self::has_timer`] find this timer.
+    pub fn with_timer(mut self, name: &str) -> Self {
+        self.known_jobs.timers.insert(name.to_owned());
+        self
+    }
+
+    /// Lets [`Self::has_run`] find this run.
+    pub fn with_run(mut self, name: &str) -> Self {
+        self.known_jobs.runs.insert(name.to_owned());
+        self
+    }
+
     /// What the methods have asked for, one line each, such as `send accounts/bob deposit {"cents":5}`. Events come
     /// first.
     pub fn recorded(&self) -> Vec<String> {
@@ -389,7 +459,10 @@ impl Context {
             let delay = Duration::from_millis(job.due_ms().unwrap_or(u64::MAX) - self.now_ms);
             let receiver = format!("{}/{}", action.service, String::from_utf8_lossy(&action.key));
             match (timer, schedule) {
-                (Some(timer), Schedule::Repeating(beat, _)) => {
+                (Some(timer), Schedule::Repeating(Repeat::Calendar(beat), _)) => {
+                    format!("timer {timer} in {delay:?} at {:?} in {} {call}", beat.pattern, beat.zone)
+                }
+                (Some(timer), Schedule::Repeating(Repeat::Interval(beat), _)) => {
                     format!(
                         "timer {timer} in {delay:?} every {:?} {call}",
                         Duration::from_millis(beat.period_ms)
@@ -400,6 +473,7 @@ impl Context {
                     format!("run {} {}", runs::name_of(job), &call[runs::EFFECT_PREFIX.len()..])
                 }
                 (_, Schedule::CancelRun) => format!("cancel_run {}", runs::name_of(job)),
+                (_, Schedule::TerminateRun) => format!("terminate_run {}", runs::name_of(job)),
                 _ if action.service.is_empty() => format!("start {call}"),
                 (_, Schedule::Strict) => format!("send_strict {receiver} {call}"),
                 (_, Schedule::Independent) => format!("send_unordered {receiver} {call}"),

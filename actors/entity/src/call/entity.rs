@@ -1,7 +1,7 @@
 //! The traits that `#[entity]` implements.
 
 use crate::call::fields::storable;
-use crate::call::growth;
+use crate::call::{existing, growth};
 use crate::error::{EntityError, panic_text};
 use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
@@ -95,7 +95,12 @@ pub trait Entity: Sized + 'static {
 
     /// Makes a message to a key, as in `context.send(Account::to("bob").deposit(500))`.
     fn to(key: impl AsRef<str>) -> Self::Client<Recipient> {
-        Self::client(Recipient(key.as_ref().to_owned()))
+        Self::client(Recipient::of(key.as_ref(), false))
+    }
+
+    /// Like [`Self::to`], but the message is dropped if the key does not exist when it arrives.
+    fn to_existing(key: impl AsRef<str>) -> Self::Client<Recipient> {
+        Self::client(Recipient::of(key.as_ref(), true))
     }
 
     /// Makes the call of a timer, as in `context.set_timer("close", delay, Self::later().close())`.
@@ -233,6 +238,12 @@ pub trait Message: Value {
         let _ = reply;
         false
     }
+
+    /// Whether the reply is a `Result`. Its route answers without the `Ok` or `Err` around the value.
+    #[doc(hidden)]
+    fn returns_result() -> bool {
+        false
+    }
 }
 
 /// What a client does with its messages.
@@ -245,7 +256,16 @@ pub trait Target {
 }
 
 /// See [`Entity::to`].
-pub struct Recipient(pub(crate) String);
+pub struct Recipient {
+    key: String,
+    needs_key: bool,
+}
+
+impl Recipient {
+    pub(crate) fn of(key: &str, needs_key: bool) -> Self {
+        Self { key: key.to_owned(), needs_key }
+    }
+}
 
 impl Target for Recipient {
     type Output<R> = Outgoing;
@@ -255,13 +275,15 @@ impl Target for Recipient {
         crate::call::encoding::check_nesting(&message).unwrap_or_else(|error| panic!("{error}"));
 
         // A message would refuse it too, but name the limit of other modules.
-        let bytes = self.0.len();
+        let bytes = self.key.len();
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&bytes) {
             return Outgoing::refused(format!(
                 "a message to a key of {bytes} bytes: 1 to {KEY_BYTES_MAX} are allowed"
             ));
         }
-        Outgoing::new(M::Entity::NAME, self.0.as_bytes(), Some(M::NAME), &message)
+
+        let marked = self.needs_key.then(|| existing::marked(M::NAME));
+        Outgoing::new(M::Entity::NAME, self.key.as_bytes(), marked.as_deref().or(Some(M::NAME)), &message)
     }
 }
 
@@ -277,7 +299,7 @@ impl Target for OwnKey {
 
     fn take<M: Message>(self, message: M) -> TimerCall {
         // The timer's row has the key.
-        TimerCall(Recipient("-".to_owned()).take(message))
+        TimerCall(Recipient::of("-", false).take(message))
     }
 }
 

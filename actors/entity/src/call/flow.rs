@@ -6,11 +6,16 @@ mod awaits;
 pub(crate) mod execution;
 pub(crate) mod host;
 pub(crate) mod journal;
+mod step_error;
 
+pub use step_error::StepError;
+
+use crate::call::client::ReadReply;
 use crate::call::collection::load;
 use crate::call::context::shared_value;
 use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Message, Recipient, Target, Value};
+use crate::call::existing;
 use crate::store::runs::AwaitKind;
 use awaits::StepRules;
 use futures_util::FutureExt;
@@ -23,7 +28,7 @@ use ringwork_core::module::item::type_name;
 use ringwork_core::wire::blob::Blob;
 use std::any::Any;
 use std::cell::Cell;
-use std::fmt::Display;
+use std::fmt::{Display, Write};
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
@@ -90,7 +95,8 @@ pub trait AwaitName {
 
 impl<T: AsRef<str> + ?Sized> AwaitName for &T {
     fn into_await_name(self) -> String {
-        self.as_ref().to_owned()
+        // The room is for the number that a loop appends.
+        String::with_capacity(self.as_ref().len() + 8) + self.as_ref()
     }
 }
 
@@ -102,32 +108,49 @@ impl AwaitName for String {
 
 impl<N: AwaitName, T: Display> AwaitName for (N, T) {
     fn into_await_name(self) -> String {
-        format!("{}/{}", self.0.into_await_name(), self.1)
+        let mut name = self.0.into_await_name();
+        name.push('/');
+        let _ = write!(name, "{}", self.1); // a string takes all text
+        name
     }
 }
 
 /// See [`Flow::at`].
-pub struct FlowKey(String);
+pub struct FlowKey(Recipient);
+
+/// See [`Flow::existing`].
+pub struct ExistingFlowKey(Recipient);
 
 /// A call for [`Flow::call`] whose reply is an `R`.
 #[must_use = "pass it to `flow.call`"]
-pub struct FlowCall<R>(Result<Outbound, String>, PhantomData<R>);
+pub struct FlowCall<R>(Result<Outbound, String>, ReadReply<R>);
 
 impl Target for FlowKey {
     type Output<R> = FlowCall<R>;
 
     fn take<M: Message>(self, message: M) -> FlowCall<M::Reply> {
-        let outbound = Recipient(self.0).take(message).into_action().map(|action| Outbound {
-            action,
-            writes: M::WRITES,
-            new_state: || Box::<<M::Entity as Entity>::State>::default(),
-            apply: |arguments, state, context| {
-                let reply = value::read::<M>(arguments).ok()?.apply(state, context)?;
-                Some((encode(&reply).ok()?.into(), M::is_declined(&reply)))
-            },
-        });
-        FlowCall(outbound, PhantomData)
+        FlowCall(outbound(self.0, message), value::read)
     }
+}
+
+impl Target for ExistingFlowKey {
+    type Output<R> = FlowCall<Option<R>>;
+
+    fn take<M: Message>(self, message: M) -> FlowCall<Option<M::Reply>> {
+        FlowCall(outbound(self.0, message), existing::read_reply)
+    }
+}
+
+fn outbound<M: Message>(recipient: Recipient, message: M) -> Result<Outbound, String> {
+    recipient.take(message).into_action().map(|action| Outbound {
+        action,
+        writes: M::WRITES,
+        new_state: || Box::<<M::Entity as Entity>::State>::default(),
+        apply: |arguments, state, context| {
+            let reply = value::read::<M>(arguments).ok()?.apply(state, context)?;
+            Some((encode(&reply).ok()?.into(), M::is_declined(&reply)))
+        },
+    })
 }
 
 /// One run of a workflow of the entity `E`. Each await has a name of its own, under which its result is recorded.
@@ -220,7 +243,12 @@ impl<E: Entity> Flow<E> {
 
     /// Makes calls to a key, as in `flow.call("reserve", flow.at::<Stock>("tea").take(1))`.
     pub fn at<O: Entity>(&self, key: impl AsRef<str>) -> O::Client<FlowKey> {
-        O::client(FlowKey(key.as_ref().to_owned()))
+        O::client(FlowKey(Recipient::of(key.as_ref(), false)))
+    }
+
+    /// Like [`Self::at`], but a call returns `None`, and creates nothing, if the key does not exist.
+    pub fn existing<O: Entity>(&self, key: impl AsRef<str>) -> O::Client<ExistingFlowKey> {
+        O::client(ExistingFlowKey(Recipient::of(key.as_ref(), true)))
     }
 
     /// The same for the run's own key.
@@ -235,7 +263,7 @@ impl<E: Entity> Flow<E> {
     /// Calls a method exactly once, and returns its reply, also an `Err`.
     pub fn call<R: Value>(&self, name: impl AwaitName, call: FlowCall<R>) -> impl Future<Output = R> {
         let claim = self.claim(name, AwaitKind::Call);
-        async move { claim.decoded(claim.call(call.0).await.unwrap_or_default()).await }
+        async move { claim.decoded_with(claim.call(call.0).await.unwrap_or_default(), call.1).await }
     }
 
     /// Works in the outside world, at least once. Each attempt gets the same id. An `Err` is tried again.
@@ -244,14 +272,38 @@ impl<E: Entity> Flow<E> {
         name: impl AwaitName,
         work: impl AsyncFn(CallId) -> Result<T, String> + 'a,
     ) -> FlowStep<'a, T, T> {
+        self.step_with(name, work, |text| StepError { text, delay: None })
+    }
+
+    /// Like [`Self::step`], for work that uses `?` on the errors of other libraries, or chooses when it is tried again.
+    pub fn try_step<'a, T: Value>(
+        &'a self,
+        name: impl AwaitName,
+        work: impl AsyncFn(CallId) -> Result<T, StepError> + 'a,
+    ) -> FlowStep<'a, T, T> {
+        self.step_with(name, work, |error| error)
+    }
+
+    fn step_with<'a, T: Value, F: 'a>(
+        &'a self,
+        name: impl AwaitName,
+        work: impl AsyncFn(CallId) -> Result<T, F> + 'a,
+        convert: fn(F) -> StepError,
+    ) -> FlowStep<'a, T, T> {
         let (claim, rules) = (self.claim(name, AwaitKind::Step), Rc::<Cell<StepRules>>::default());
         let chosen = rules.clone();
         let running = async move {
-            let (claim, work) = (&claim, &work);
-            let attempt = |id| {
-                async move { Ok(claim.or_stop(recordable_with_type(&work(id).await?)).await) }.boxed_local()
+            let (claim, work, chosen) = (&claim, &work, &*chosen);
+            let failed = move |error| {
+                let StepError { text, delay } = convert(error);
+                chosen.update(|rules| StepRules { delay_ms: delay.map(in_ms), ..rules });
+                text
             };
-            Ok(claim.decoded(claim.step(chosen.get(), &attempt).await?).await)
+            let attempt = |id| {
+                async move { Ok(claim.or_stop(recordable_with_type(&work(id).await.map_err(failed)?)).await) }
+                    .boxed_local()
+            };
+            Ok(claim.decoded(claim.step(chosen, &attempt).await?).await)
         };
         FlowStep { running: Box::pin(running), rules, output: Result::ok }
     }

@@ -3,6 +3,7 @@
 use crate::call::caller::Caller;
 use crate::call::client::{Entities, Key, Request};
 use crate::call::entity::{Entity, Value};
+use crate::call::existing::IF_EXISTS;
 use crate::call::protocol::{Call, Content, EVENTS, Events, Identity, Read};
 use crate::call::subscription::Subscription;
 use crate::error::EntityError;
@@ -60,6 +61,11 @@ impl Wanted {
 
 impl<R> Request<R> {
     fn wanted(self) -> Result<Wanted, EntityError> {
+        if self.call.as_ref().is_ok_and(|call| call.method.starts_with(IF_EXISTS)) {
+            let advice = "`existing` cannot be watched; use `at`, and `context.exists()` in the method";
+            return Err(EntityError::Wrong(advice.to_owned()));
+        }
+
         let call = Some(self.call?)
             .filter(|call| matches!(call.identity, Identity::Read))
             .ok_or_else(unwatchable)?;
@@ -126,6 +132,11 @@ impl Event {
     pub fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         serde_json::from_str(&self.json)
     }
+}
+
+/// For the client in another process.
+pub fn event(id: u64, json: String) -> Event {
+    Event { id, json }
 }
 
 /// Gets each event of a key once, and in order.

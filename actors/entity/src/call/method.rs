@@ -14,7 +14,7 @@ use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
 use crate::mutant::{Mutant, planted};
 use crate::store::indexes::Terms;
-use crate::store::jobs::Beat;
+use crate::store::jobs::Repeat;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -94,7 +94,7 @@ pub(crate) struct Outcome {
     pub(crate) collected: Option<Box<Collected>>,
     pub(crate) effects: Effects,
     /// For the call of a repeating timer.
-    pub(crate) next_beat: Option<Beat>,
+    pub(crate) next_beat: Option<Repeat>,
     pub(crate) near_limit: Option<NearLimit>,
     /// Whether the key should be converted in the background.
     pub(crate) needs_migration: bool,

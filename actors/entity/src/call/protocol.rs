@@ -559,12 +559,16 @@ pub(crate) struct Call {
     /// For the same reason this follows the whole request: see [`Request::causes`].
     #[serde(skip)]
     pub(crate) cause: Cause,
+    /// The leader sets it when it takes [`super::existing::IF_EXISTS`] off the name of the method.
+    #[serde(skip)]
+    pub(crate) needs_key: bool,
 }
 
 impl Call {
     /// One of the program itself, or of an operator.
     pub(crate) fn new(address: Address, method: String, arguments: Blob, identity: Identity) -> Self {
-        Self { address, method, arguments, user: None, identity, visit: None, cause: Cause::default() }
+        let (user, visit, cause, needs_key) = Default::default();
+        Self { address, method, arguments, user, identity, visit, cause, needs_key }
     }
 
     /// Makes it a part of the request and the trace for which this thread works.

@@ -14,6 +14,7 @@ use crate::service::runs;
 use crate::service::socket;
 use crate::service::{archive, parts};
 use actix_web::web::ServiceConfig;
+use ringwork_node::program::{NotHosted, RunningNode};
 use ringwork_runtime::node::{Node, NodeBuilder, NodeCore};
 use ringwork_server::modules::{Module, Modules};
 use ringwork_server::settings::workflows::WorkflowSettings;
@@ -138,6 +139,18 @@ impl ServeEntities for Modules {
 
     fn routes(self, routes: impl Fn(&mut ServiceConfig) + Send + Sync + 'static) -> Self {
         self.add(Module::without_vnodes().routes(routes))
+    }
+}
+
+/// Gives the program around a node its entities.
+pub trait ReachEntities {
+    /// The entities of one type, as in `node.entities::<Account>()?`. Clones are cheap, and work on any thread.
+    fn entities<E: Entity>(&self) -> Result<Entities<E>, NotHosted>;
+}
+
+impl ReachEntities for RunningNode {
+    fn entities<E: Entity>(&self) -> Result<Entities<E>, NotHosted> {
+        Entities::of_core(self.core()).ok_or_else(|| NotHosted::module(E::NAME))
     }
 }
 

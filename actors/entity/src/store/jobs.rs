@@ -1,6 +1,7 @@
 //! The values of the rows of jobs, and of messages that wait for their turn.
 
 use crate::error::EntityError;
+use crate::store::calendar::CalendarBeat;
 use crate::store::disk::parse;
 use crate::store::rows::{JOB, LATER_KINDS};
 use bytes::Bytes;
@@ -33,6 +34,47 @@ impl Beat {
     }
 }
 
+/// How a timer repeats.
+#[derive(Clone)]
+pub(crate) enum Repeat {
+    Interval(Beat),
+    Calendar(Box<CalendarBeat>),
+}
+
+impl Repeat {
+    pub(crate) fn due_ms(&self) -> u64 {
+        match self {
+            Self::Interval(beat) => beat.due_ms,
+            Self::Calendar(beat) => beat.due_ms,
+        }
+    }
+
+    /// See [`Beat::pass`].
+    pub(crate) fn pass(&self, now_ms: u64) -> Result<(u64, Self), EntityError> {
+        match self {
+            Self::Interval(beat) => {
+                let (beats, next) = beat.pass(now_ms);
+                Ok((beats, Self::Interval(next)))
+            }
+            Self::Calendar(beat) => {
+                let (beats, next) = beat.pass(now_ms).map_err(EntityError::Failed)?;
+                Ok((beats, Self::Calendar(Box::new(next))))
+            }
+        }
+    }
+
+    /// See [`Beat::continues`].
+    pub(crate) fn continues(&self, wanted: &Self, first_ms: u64, now_ms: u64) -> bool {
+        match (self, wanted) {
+            (Self::Interval(stored), Self::Interval(wanted)) => stored.continues(*wanted, first_ms, now_ms),
+            (Self::Calendar(stored), Self::Calendar(wanted)) => {
+                stored.pattern == wanted.pattern && stored.zone == wanted.zone
+            }
+            _ => false,
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Single(Job);
 
@@ -45,26 +87,37 @@ impl Wire for Repeating {
     const VERSION: u16 = 2;
 }
 
+#[derive(Serialize, Deserialize)]
+struct ByCalendar(Job, Box<CalendarBeat>);
+
+impl Wire for ByCalendar {
+    const VERSION: u16 = 3;
+}
+
 /// The value of a job's row.
 pub(crate) struct StoredJob {
     pub(crate) job: Job,
-    pub(crate) beat: Option<Beat>,
+    pub(crate) beat: Option<Repeat>,
 }
 
 impl StoredJob {
     pub(crate) fn parse(value: &[u8]) -> Result<Self, EntityError> {
-        if value.first().is_some_and(|version| u16::from(*version) == Single::VERSION) {
-            return Ok(Self { job: parse::<Single>(value)?.0, beat: None });
-        }
-        let Repeating(job, beat) = parse(value)?;
-        Ok(Self { job, beat: Some(beat) })
+        let (job, beat) = match value.first().map(|version| u16::from(*version)) {
+            Some(Single::VERSION) => parse(value).map(|Single(job)| (job, None)),
+            Some(ByCalendar::VERSION) => {
+                parse(value).map(|ByCalendar(job, beat)| (job, Some(Repeat::Calendar(beat))))
+            }
+            _ => parse(value).map(|Repeating(job, beat)| (job, Some(Repeat::Interval(beat)))),
+        }?;
+        Ok(Self { job, beat })
     }
 
-    /// Only a repeating timer has the second version, so earlier releases can read all others.
+    /// Only a repeating timer has a later version, so earlier releases can read all others.
     pub(crate) fn encode(self) -> Result<Bytes, EntityError> {
         Ok(match self.beat {
             None => stored(&Single(self.job))?.into(),
-            Some(beat) => stored(&Repeating(self.job, beat))?.into(),
+            Some(Repeat::Interval(beat)) => stored(&Repeating(self.job, beat))?.into(),
+            Some(Repeat::Calendar(beat)) => stored(&ByCalendar(self.job, beat))?.into(),
         })
     }
 }
@@ -72,7 +125,7 @@ impl StoredJob {
 /// Whether a row of a backup needs [`super::placement::COLLECTIONS_FEATURE`].
 pub(crate) fn needs_upgrade(row: &[u8], value: &[u8]) -> bool {
     match row.first() {
-        Some(&JOB) => value.first().is_some_and(|version| u16::from(*version) == Repeating::VERSION),
+        Some(&JOB) => value.first().is_some_and(|version| u16::from(*version) >= Repeating::VERSION),
         kind => kind.is_some_and(|kind| LATER_KINDS.contains(kind)),
     }
 }

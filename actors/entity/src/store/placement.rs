@@ -29,6 +29,9 @@ pub(crate) const WORKFLOWS_FEATURE: &str = "entity-workflows";
 /// The feature of ended runs and past calls. A leader without it would not erase them when their key is deleted.
 pub(crate) const HISTORY_FEATURE: &str = "entity-history";
 
+/// The feature of calendar timers. Only a program that can compute their times has it.
+pub(crate) const CALENDAR_FEATURE: &str = "entity-calendar";
+
 /// The feature of [`Locations`]. Nodes with and without it would move a group back and forth.
 pub(crate) const LOCATIONS_FEATURE: &str = "entity-locations";
 

@@ -6,6 +6,7 @@
 mod tracing;
 
 use super::order::Ordered;
+use super::order::shape::{Shape, skip};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
@@ -27,7 +28,30 @@ impl Layout {
 
     /// The layout of a type in its [`Ordered`] encoding.
     pub fn ordered<T: Ordered>() -> Self {
-        Self::named(&ordered_type::<T>())
+        if T::SHAPE.has_names() { Self::of_shape(&T::SHAPE) } else { Self::named(&ordered_type::<T>()) }
+    }
+
+    fn of_shape(shape: &Shape) -> Self {
+        let with_names = |kind: &str, parts: &[(&str, Shape)]| {
+            let words = std::iter::once(kind).chain(parts.iter().map(|(name, _)| *name));
+            Vec::from_iter(words).join(" ")
+        };
+        let kind = match *shape {
+            Shape::Plain(name, skip) => plain_type(name(), skip),
+            Shape::Library(name, _) => name.to_owned(),
+            Shape::Option(_) => "Option".to_owned(),
+            Shape::Tuple([only]) => return Self::of_shape(only),
+            Shape::Tuple(fields) => format!("tuple-{}", fields.len()),
+            Shape::Struct(fields) => with_names(&format!("struct-{}", fields.len()), fields),
+            Shape::Enum(variants) => with_names("enum", variants),
+        };
+
+        let mut layout = Self::named(&kind);
+        for (number, part) in shape.parts().enumerate() {
+            let places = Self::of_shape(part).places.into_iter();
+            layout.places.extend(places.map(|(place, kind)| (format!("{number}.{place}"), kind)));
+        }
+        layout
     }
 
     /// The layout of a type in the compact encoding.
@@ -100,25 +124,36 @@ pub fn has_own_order(type_text: &str) -> bool {
         .any(|word| !UNSIGNED.contains(&word) && !BUILT_IN.split(' ').any(|known| known == word))
 }
 
-/// A word that tells [`Ordered`] encodings apart, such as `String,i64`. It does not depend on aliases or names.
+/// A word that tells [`Ordered`] encodings apart, such as `String,i64`. It does not depend on the names of types.
 pub fn ordered_type<T: Ordered>() -> String {
-    fn describe(type_text: &str, take: fn(&mut &[u8]) -> bool) -> String {
-        if !has_own_order(type_text) {
-            let words =
-                words_of(type_text).map(|word| if UNSIGNED.contains(&word) { "unsigned" } else { word });
-            return Vec::from_iter(words).join(",");
-        }
+    whole_type(&T::SHAPE, skip::<T>)
+}
 
-        // The name of an author's type says nothing about its bytes, but how many of them it takes does.
-        let taken_of = |byte| {
-            let mut rest = &[byte; 256][..];
-            let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| take(&mut rest)));
-            ended.map_or(0, |_| 256 - rest.len())
-        };
-        format!("own-order-{}-{}", taken_of(0), taken_of(1))
+fn whole_type(shape: &Shape, skip: fn(&mut &[u8]) -> bool) -> String {
+    let mut text = String::new();
+    if shape.has_names() {
+        shape.describe(&mut std::iter::empty(), &mut text);
+        return text;
     }
 
-    describe(std::any::type_name::<T>(), |bytes| T::take(bytes).is_some())
+    shape.visit_type_names(&mut |name| text.extend([name, " "]));
+    plain_type(&text, skip)
+}
+
+/// The same for a type that is only known by its Rust name.
+pub(super) fn plain_type(type_text: &str, skip: fn(&mut &[u8]) -> bool) -> String {
+    if !has_own_order(type_text) {
+        let words = words_of(type_text).map(|word| if UNSIGNED.contains(&word) { "unsigned" } else { word });
+        return Vec::from_iter(words).join(",");
+    }
+
+    // The name of an author's type says nothing about its bytes, but how many of them it takes does.
+    let taken_of = |byte| {
+        let mut rest = &[byte; 256][..];
+        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| skip(&mut rest)));
+        ended.map_or(0, |_| 256 - rest.len())
+    };
+    format!("own-order-{}-{}", taken_of(0), taken_of(1))
 }
 
 #[cfg(test)]
@@ -177,6 +212,33 @@ mod tests {
 
         assert!(conflicts::<([[u8; 32]; 8], u64), ([[u8; 32]; 8], i64)>());
         assert!(conflicts::<Deep<u64>, Deep<i64>>());
+    }
+
+    #[test]
+    fn a_derived_order_can_gain_variants_at_its_end_only() {
+        #[derive(Ordered)]
+        enum Old {
+            New,
+            Paid(u32),
+        }
+        #[derive(Ordered)]
+        enum Longer {
+            New,
+            Paid(u64),
+            Sent,
+        }
+        #[derive(Ordered)]
+        enum Swapped {
+            Paid(u32),
+            New,
+        }
+        #[derive(Ordered)]
+        struct Name(String);
+
+        let old = Layout::ordered::<(Old, String)>().text();
+        assert_eq!(conflict(&old, &Layout::ordered::<(Longer, Name)>().text()), None);
+        assert!(conflict(&old, &Layout::ordered::<(Swapped, String)>().text()).is_some());
+        assert_eq!(ordered_type::<Option<Name>>(), "Option,String");
     }
 
     #[test]

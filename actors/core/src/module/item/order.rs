@@ -2,16 +2,30 @@
 //! smallest value is kept. A value has exactly one encoding, and no encoding is the beginning of another one of the
 //! same type.
 
+mod libraries;
+pub(crate) mod shape;
+#[cfg(test)]
+mod tests;
+
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Boot, Dot, NodeId, ReplicaId};
+use shape::Shape;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A value with an encoding that sorts as the value does.
+pub use ringwork_derive::Ordered;
+
+/// A value with an encoding that sorts as the value does: a key of a map, or a term of an index. Derive it for your
+/// own structs and enums.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` has no encoding that sorts as its values do",
-    note = "numbers, `bool`, `String`, `Vec<u8>`, times, `Stamp`, and options and tuples of them have one"
+    message = "`{Self}` has no encoding that sorts as its values do: if it is your own type, add `#[derive(Ordered)]`",
+    note = "numbers, `bool`, `String`, `Vec<u8>`, `Uuid`, times, and options and tuples of them have one",
+    note = "dates and `Decimal` need the feature `chrono`, `time` or `decimal` of ringwork; use `String` for `&str`"
 )]
 pub trait Ordered: Sized {
+    /// How the encoding is put together.
+    #[doc(hidden)]
+    const SHAPE: Shape = Shape::Plain(std::any::type_name::<Self>, shape::skip::<Self>);
+
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
     /// Takes a value from the front of `from`; `None` if there is none.
@@ -200,6 +214,8 @@ impl Ordered for String {
 }
 
 impl<T: Ordered> Ordered for Option<T> {
+    const SHAPE: Shape = Shape::Option(&T::SHAPE);
+
     fn put(&self, out: &mut Vec<u8>) {
         out.push(self.is_some().into());
         if let Some(value) = self {
@@ -215,6 +231,8 @@ impl<T: Ordered> Ordered for Option<T> {
 macro_rules! tuple {
     ($(($($name:ident),*)),+) => {$(
         impl<$($name: Ordered),*> Ordered for ($($name,)*) {
+            const SHAPE: Shape = Shape::Tuple(&[$($name::SHAPE),*]);
+
             #[allow(non_snake_case, unused_variables, clippy::unused_unit)]
             fn put(&self, out: &mut Vec<u8>) {
                 let ($($name,)*) = self;
@@ -280,34 +298,5 @@ impl Ordered for Dot {
     fn take(from: &mut &[u8]) -> Option<Self> {
         let (actor, counter) = Ordered::take(from)?;
         Some(Self { actor, counter })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    type Value = ((u64, i64, String), (Vec<u8>, Option<u8>, bool), (Option<String>, u16, i32));
-
-    proptest! {
-        #[test]
-        fn bytes_sort_as_values_do_and_give_them_back(one: Value, other: Value, near in 0u64..3, same: bool) {
-            // Values that differ late are the interesting ones.
-            let other = if same { ((one.0.0.wrapping_add(near), one.0.1, other.0.2), other.1, other.2) } else { other };
-            let (left, right) = (one.ordered(), other.ordered());
-            prop_assert_eq!(left.cmp(&right), one.cmp(&other));
-            let mut rest = left.as_slice();
-            prop_assert_eq!(Value::take(&mut rest), Some(one));
-            prop_assert!(rest.is_empty());
-        }
-
-        #[test]
-        fn any_bytes_are_a_value_with_that_encoding_or_none(bytes: Vec<u8>) {
-            let mut rest = bytes.as_slice();
-            if let Some(value) = Value::take(&mut rest) {
-                prop_assert_eq!(value.ordered(), &bytes[..bytes.len() - rest.len()]);
-            }
-        }
     }
 }

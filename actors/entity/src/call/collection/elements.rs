@@ -168,16 +168,27 @@ impl Elements {
         change: impl FnOnce(&mut V) -> R,
     ) -> R {
         let _outside = scope::leave();
-        let mut element = self.decode(&key, stored);
+        let (mut element, before) = self.begin_change(&key, stored);
+        let result = change(&mut element);
+        self.end_change(key, stored, &before, &element);
+        result
+    }
+
+    /// Returns an element, and its encoding with the fields that this program knows.
+    pub(super) fn begin_change<V: Value>(&self, key: &[u8], stored: &[u8]) -> (V, Vec<u8>) {
+        let _outside = scope::leave();
+        let element = self.decode(key, stored);
+        let before = self.check(state::before_call(&element, state::split(stored).1));
+        (element, before)
+    }
+
+    pub(super) fn end_change<V: Value>(&mut self, key: Bytes, stored: &[u8], before: &[u8], element: &V) {
+        let _outside = scope::leave();
         let (version, encoded) = state::split(stored);
         let current = self.stamp().is_none_or(|present| present == version).then_some(encoded);
-        let before = self.check(state::before_call(&element, encoded));
-
-        let result = change(&mut element);
-        if let Some(after) = self.check(state::encode_changed(&element, &before, current)) {
+        if let Some(after) = self.check(state::encode_changed(element, before, current)) {
             self.put(key, Some(stored), Some(after.into()));
         }
-        result
     }
 
     pub(super) fn range(&self, unread: KeyRange) -> Rows<'_> {

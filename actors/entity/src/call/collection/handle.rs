@@ -24,7 +24,7 @@ impl Shape {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Handle {
     pub(crate) shape: Shape,
-    /// See [`crate::call::fields::encoding_of`]; 0 for a log.
+    /// See [`crate::call::fields::KeyType`]; 0 for a log.
     pub(crate) key_type: u64,
     /// A random number that its rows begin with; 0 while it has none.
     pub(crate) id: u64,

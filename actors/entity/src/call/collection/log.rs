@@ -1,6 +1,7 @@
 //! A list that grows at its end, and whose elements are rows.
 
 use super::Collection;
+use super::borrowed::ElementMut;
 use super::elements::{BothEnds, Elements};
 use super::handle::{Handle, Shape};
 use super::scope;
@@ -60,6 +61,11 @@ fn key(number: u64) -> Bytes {
 }
 
 impl<T: Value> Log<T> {
+    /// An empty log.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
     /// The number of elements. It reads none.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -83,9 +89,25 @@ impl<T: Value> Log<T> {
         number
     }
 
-    /// A copy of the element. To change it, use [`Self::update`].
+    /// A copy of the element. To change it, use [`Self::get_mut`].
     pub fn get(&self, number: u64) -> Option<T> {
         self.encoded(number).map(|element| self.0.decode(&key(number), &element))
+    }
+
+    /// The element, to be changed in place.
+    pub fn get_mut(&mut self, number: u64) -> Option<ElementMut<'_, T>> {
+        let stored = self.encoded(number)?;
+        Some(ElementMut::new(&mut self.0, key(number), stored))
+    }
+
+    /// A copy of the oldest element.
+    pub fn first(&self) -> Option<T> {
+        self.get(self.numbers().start)
+    }
+
+    /// A copy of the newest element.
+    pub fn last(&self) -> Option<T> {
+        self.get(self.numbers().next_back()?)
     }
 
     /// Like [`Self::get`], but an element that this program cannot read is an `Err`, and the call goes on.
@@ -134,6 +156,15 @@ impl<T: Value> Log<T> {
         self.range(..)
     }
 
+    /// Like [`Self::iter`], without the numbers.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = T> {
+        let mut elements = self.iter();
+        BothEnds(move |direction| {
+            let next = if direction == Direction::Ascending { elements.next() } else { elements.next_back() };
+            next.map(|(_, element)| element)
+        })
+    }
+
     /// Like [`Self::iter`], for a range of numbers.
     pub fn range(&self, numbers: impl RangeBounds<u64>) -> impl DoubleEndedIterator<Item = (u64, T)> {
         let mut left = self.numbers();
@@ -171,6 +202,31 @@ impl<T> Collection for Log<T> {
 
     fn assign<Old>(&self, field: &str, from: u32, _: fn(Old) -> T) {
         self.0.assign(field, from);
+    }
+}
+
+impl<'a, T: Value> IntoIterator for &'a Log<T> {
+    type Item = (u64, T);
+    type IntoIter = Box<dyn DoubleEndedIterator<Item = (u64, T)> + 'a>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Box::new(self.iter())
+    }
+}
+
+/// It reads all elements at once.
+impl<T: Value> IntoIterator for Log<T> {
+    type Item = (u64, T);
+    type IntoIter = std::vec::IntoIter<(u64, T)>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Vec::from_iter(self.iter()).into_iter()
+    }
+}
+
+impl<T: Value, const N: usize> From<[T; N]> for Log<T> {
+    fn from(elements: [T; N]) -> Self {
+        Self::from_iter(elements)
     }
 }
 

@@ -1,12 +1,13 @@
 //! A sorted map whose entries are rows.
 
 use super::Collection;
+use super::borrowed::{ElementMut, MapEntry};
 use super::elements::{BothEnds, Elements};
 use super::handle::{Handle, Shape};
 use super::scope;
 use super::untyped::Types;
 use crate::call::entity::Value;
-use crate::call::fields::{Fields, encoding_of, storable, whole};
+use crate::call::fields::{Fields, KeyType, storable, whole};
 use bytes::Bytes;
 use ringwork_core::internal::layout::has_own_order;
 use ringwork_core::module::item::order::Ordered;
@@ -21,8 +22,8 @@ use std::ops::RangeBounds;
 
 /// A sorted map in the state of an entity. A call reads and writes only the entries that it uses.
 ///
-/// A key is a number, `bool`, `String`, `Vec<u8>`, time, or an option or tuple of these. An entry that cannot be read
-/// fails the call, and so does going past a limit.
+/// A key is a number, `bool`, `String`, `Vec<u8>`, `Uuid`, time, a type with `#[derive(Ordered)]`, or an option or tuple
+/// of these. An entry that cannot be read fails the call, and so does going past a limit.
 ///
 /// ```
 /// # extern crate ringwork_entity as ringwork;
@@ -37,15 +38,15 @@ use std::ops::RangeBounds;
 /// let mut warehouse = Warehouse::default();
 /// warehouse.stock.insert("tea".to_owned(), 5);
 ///
-/// // `get` returns a copy, so an entry is changed with `update`.
-/// warehouse.stock.update("tea", |count| *count -= 1);
+/// // `get` returns a copy, so an entry is changed with `get_mut`, `entry` or `update`.
+/// *warehouse.stock.entry("tea".to_owned()).or_default() -= 1;
 /// assert_eq!(warehouse.stock.get("tea"), Some(4));
 /// ```
-pub struct Map<K, V>(Elements, PhantomData<fn() -> (K, V)>);
+pub struct Map<K, V>(pub(super) Elements, PhantomData<fn() -> (K, V)>);
 
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
-        Self(Elements::new(Handle { key_type: encoding_of::<K>(), ..Handle::empty(Shape::Map) }), PhantomData)
+        Self(Elements::new(Handle::empty(Shape::Map)), PhantomData)
     }
 }
 
@@ -56,6 +57,11 @@ impl<K, V> fmt::Debug for Map<K, V> {
 }
 
 impl<K: Ordered, V: Value> Map<K, V> {
+    /// An empty map.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
     /// The number of entries. It reads none.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -66,7 +72,7 @@ impl<K: Ordered, V: Value> Map<K, V> {
         self.len() == 0
     }
 
-    /// A copy of the value. To change it, use [`Self::update`].
+    /// A copy of the value. To change it, use [`Self::get_mut`].
     pub fn get<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Option<V> {
         let key = key.to_owned().ordered();
         self.0.get(&key).map(|value| self.0.decode(&key, &value))
@@ -94,10 +100,31 @@ impl<K: Ordered, V: Value> Map<K, V> {
     }
 
     fn replace(&mut self, key: Bytes, value: V) -> Option<Bytes> {
-        let after = self.0.encode(value);
         let before = self.0.get(&key);
-        self.0.put(key, before.as_deref(), Some(after));
+        self.put(key, before.as_deref(), value);
         before
+    }
+
+    /// All keys enter the map here, so that its handle knows their type. `default` cannot, because `K` has no bound.
+    pub(super) fn put(&mut self, key: Bytes, before: Option<&[u8]>, value: V) {
+        let after = self.0.encode(value);
+        let is_first = self.is_empty();
+        let handle = self.0.handle.get_mut();
+        let known = if is_first { KeyType::of(&K::SHAPE) } else { KeyType(handle.key_type) };
+        handle.key_type = known.with_key(&K::SHAPE, &key).0;
+        self.0.put(key, before, Some(after));
+    }
+
+    /// The value, to be changed in place.
+    pub fn get_mut<Q: ToOwned<Owned = K> + ?Sized>(&mut self, key: &Q) -> Option<ElementMut<'_, V>> {
+        let key = key.to_owned().ordered();
+        let stored = self.0.get(&key)?;
+        Some(ElementMut::new(&mut self.0, key.into(), stored))
+    }
+
+    /// The place of a key, as in `*map.entry(key).or_default() += 1`.
+    pub fn entry(&mut self, key: K) -> MapEntry<'_, K, V> {
+        MapEntry { key: storable(&key).into(), map: self }
     }
 
     /// Changes a value, and returns what `change` does; `None` if there is no such key.
@@ -122,7 +149,7 @@ impl<K: Ordered, V: Value> Map<K, V> {
 
         let mut value = V::default();
         let result = change(&mut value);
-        self.0.put(key.into(), None, Some(self.0.encode(value)));
+        self.put(key.into(), None, value);
         result
     }
 
@@ -143,6 +170,44 @@ impl<K: Ordered, V: Value> Map<K, V> {
         true
     }
 
+    /// A copy of the entry with the lowest key.
+    pub fn first_key_value(&self) -> Option<(K, V)> {
+        self.iter().next()
+    }
+
+    /// A copy of the entry with the highest key.
+    pub fn last_key_value(&self) -> Option<(K, V)> {
+        self.iter().next_back()
+    }
+
+    /// Removes the entry with the lowest key, and returns it.
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
+        self.pop(Direction::Ascending)
+    }
+
+    /// Removes the entry with the highest key, and returns it.
+    pub fn pop_last(&mut self) -> Option<(K, V)> {
+        self.pop(Direction::Descending)
+    }
+
+    fn pop(&mut self, direction: Direction) -> Option<(K, V)> {
+        let (key, before) = self.0.range(KeyRange::all()).next_in(direction)?;
+        let entry = (self.decode_key(&key), self.0.decode(&key, &before));
+        self.0.put(key, Some(&before), None);
+        Some(entry)
+    }
+
+    /// Removes the entries for which `keeps` returns false. It reads all of them, so the limits of a call apply.
+    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &V) -> bool) {
+        let mut rows = self.0.range(KeyRange::all());
+        let unwanted = std::iter::from_fn(|| rows.next_in(Direction::Ascending))
+            .filter(|(key, value)| !keeps(&self.decode_key(key), &self.0.decode(key, value)));
+
+        for (key, before) in Vec::from_iter(unwanted) {
+            self.0.put(key, Some(&before), None);
+        }
+    }
+
     /// Removes all entries, however many there are. Their space is freed in the background.
     pub fn clear(&mut self) {
         *self = Self::default();
@@ -157,6 +222,12 @@ impl<K: Ordered, V: Value> Map<K, V> {
     pub fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
         let mut rows = self.0.range(KeyRange::all());
         BothEnds(move |direction| Some(self.decode_key(&rows.next_in(direction)?.0)))
+    }
+
+    /// The values in the order of their keys.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = V> {
+        let mut rows = self.0.range(KeyRange::all());
+        BothEnds(move |direction| rows.next_in(direction).map(|(key, value)| self.0.decode(&key, &value)))
     }
 
     fn decode_key(&self, key: &[u8]) -> K {
@@ -187,6 +258,31 @@ impl<K: Ordered, V: Value> Map<K, V> {
             let (key, value) = rows.next_in(direction)?;
             Some((self.decode_key(&key), self.0.decode(&key, &value)))
         })
+    }
+}
+
+impl<'a, K: Ordered, V: Value> IntoIterator for &'a Map<K, V> {
+    type Item = (K, V);
+    type IntoIter = Box<dyn DoubleEndedIterator<Item = (K, V)> + 'a>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Box::new(self.iter())
+    }
+}
+
+/// It reads all entries at once.
+impl<K: Ordered, V: Value> IntoIterator for Map<K, V> {
+    type Item = (K, V);
+    type IntoIter = std::vec::IntoIter<(K, V)>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Vec::from_iter(self.iter()).into_iter()
+    }
+}
+
+impl<K: Ordered, V: Value, const N: usize> From<[(K, V); N]> for Map<K, V> {
+    fn from(entries: [(K, V); N]) -> Self {
+        Self::from_iter(entries)
     }
 }
 
@@ -223,8 +319,11 @@ impl<'de, K: Ordered + Value, V: Value> Deserialize<'de> for Map<K, V> {
 
 /// The name of an author's own type says nothing about its encoding. If that had changed, all keys would seem absent.
 fn reads_first_key<K: Ordered>(elements: &Elements) -> bool {
+    let mut is_hand_written = false;
+    K::SHAPE.visit_type_names(&mut |name| is_hand_written |= has_own_order(name));
+
     let mut is_readable = true;
-    if elements.access().is_some() && has_own_order(std::any::type_name::<K>()) {
+    if elements.access().is_some() && is_hand_written {
         elements.scan(&KeyRange::all(), Direction::Ascending, &mut |key, _| {
             is_readable = whole::<K>(key).is_some();
             Flow::Break(())
@@ -252,10 +351,14 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
         let elements = Elements::open(text, Shape::Map).map_err(E::custom)?;
-        if elements.handle.get().key_type != self.0.0.handle.get().key_type
-            || !reads_first_key::<K>(&elements)
-        {
-            let why = "the stored keys of a map have another type; add a new map in place of changing it";
+        if !KeyType(elements.handle.get().key_type).fits(&K::SHAPE) || !reads_first_key::<K>(&elements) {
+            let why = match K::SHAPE.has_names() {
+                false => "the stored keys of a map have another type; add a new map in place of changing it",
+                true => {
+                    "the stored keys of a map have another type, or other variants or fields. Keep their order, add \
+                     variants at the end, and rename with `#[ordered(formerly = \"OldName\")]`"
+                }
+            };
             return if elements.len() == 0 { Ok(self.0) } else { Err(E::custom(why)) };
         }
         if let Some(access) = elements.access() {

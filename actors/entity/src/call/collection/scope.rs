@@ -205,7 +205,7 @@ impl Access {
     }
 
     /// Ends the call after an error. This is no mistake in the code, so it prints nothing.
-    pub(super) fn check<T>(&self, result: Result<T, impl Into<EntityError>>) -> T {
+    pub(crate) fn check<T>(&self, result: Result<T, impl Into<EntityError>>) -> T {
         result.unwrap_or_else(|error| {
             self.failure.borrow_mut().get_or_insert(error.into());
             std::panic::resume_unwind(Box::new(()))

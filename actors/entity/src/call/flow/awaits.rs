@@ -13,6 +13,7 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, ATTEMPTS_MAX};
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::log_context;
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -31,6 +32,8 @@ const ERROR_BYTES_MAX: usize = 500;
 pub(super) struct StepRules {
     pub(super) within: Option<Duration>,
     pub(super) attempts: Option<u32>,
+    /// What the last attempt has asked for in place of the backoff.
+    pub(super) delay_ms: Option<u64>,
 }
 
 type Condition<'a> = &'a dyn Fn() -> Result<bool, String>;
@@ -100,16 +103,17 @@ impl Claim<'_> {
         self.entry().record.failure.as_ref().filter(|it| it.retries == retries).map_or(0, |it| it.attempts)
     }
 
-    fn note_failure(&self, mut error: String, attempts: u32) {
+    fn note_failure(&self, mut error: String, attempts: u32, delay_ms: Option<u64>) {
         error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
         let failure = Failure { attempts, error, retries: self.journal.run.borrow().retries };
-        let pause_ms = if attempts < ATTEMPTS_MAX {
-            (PAUSE_MS_MIN << (attempts - 1)).min(PAUSE_MS_MAX)
+
+        // The last possible time says that the attempts are used up.
+        let due_ms = if attempts < ATTEMPTS_MAX {
+            let pause_ms = delay_ms.unwrap_or((PAUSE_MS_MIN << (attempts - 1)).min(PAUSE_MS_MAX));
+            self.journal.host.now_ms().saturating_add(pause_ms).min(u64::MAX - 1)
         } else {
             u64::MAX
         };
-
-        let due_ms = self.journal.host.now_ms().saturating_add(pause_ms);
         self.change(|record| (record.failure, record.due_ms) = (Some(Box::new(failure)), due_ms));
     }
 
@@ -201,17 +205,17 @@ impl Claim<'_> {
             self.journal.host.now_ms() < self.entry().record.begun_ms.saturating_add(OUTAGE_MS_MAX);
         let most = match &error {
             EntityError::Failed(why) if why == TOO_OLD => {
-                return self.note_failure(EXPIRED.to_owned(), ATTEMPTS_MAX);
+                return self.note_failure(EXPIRED.to_owned(), ATTEMPTS_MAX, None);
             }
             EntityError::Refused(_) | EntityError::Unknown if is_recent => OUTAGE_ATTEMPTS_MAX,
             _ => u32::MAX,
         };
-        self.note_failure(error.to_string(), most.min(self.failures() + 1));
+        self.note_failure(error.to_string(), most.min(self.failures() + 1), None);
     }
 
     pub(super) fn step<'a, 'b: 'a>(
         &'a self,
-        rules: StepRules,
+        rules: &'a Cell<StepRules>,
         work: &'a dyn Fn(CallId) -> Attempt<'b>,
     ) -> Attempt<'a> {
         Box::pin(async move {
@@ -219,7 +223,7 @@ impl Claim<'_> {
                 Some(recorded) => recorded,
                 None => self.end(Box::pin(self.try_step(rules, work)).await).await,
             };
-            if value.is_none() && rules.attempts.is_none() {
+            if value.is_none() && rules.get().attempts.is_none() {
                 self.or_stop::<()>(Err("it is recorded as failed. Keep its `.attempts(…)`".to_owned())).await;
             }
             value.ok_or_else(|| {
@@ -228,7 +232,12 @@ impl Claim<'_> {
         })
     }
 
-    async fn try_step<'b>(&self, rules: StepRules, work: &dyn Fn(CallId) -> Attempt<'b>) -> Option<Blob> {
+    async fn try_step<'b>(
+        &self,
+        shared: &Cell<StepRules>,
+        work: &dyn Fn(CallId) -> Attempt<'b>,
+    ) -> Option<Blob> {
+        let rules = shared.get();
         let within = rules.within.unwrap_or(ATTEMPT_WITHIN);
         if within > STEP_WITHIN_MAX || rules.attempts.is_some_and(|most| !(1..=ATTEMPTS_MAX).contains(&most))
         {
@@ -249,7 +258,7 @@ impl Claim<'_> {
             });
             match self.attempt(marked).await {
                 Ok(value) => return Some(value),
-                Err(error) => self.note_failure(error, self.failures() + 1),
+                Err(error) => self.note_failure(error, self.failures() + 1, shared.replace(rules).delay_ms),
             }
         }
         None

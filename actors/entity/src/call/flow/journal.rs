@@ -180,10 +180,13 @@ impl Claim<'_> {
     }
 
     pub(super) async fn decoded<T: Value>(&self, value: Blob) -> T {
+        self.decoded_with(value, ringwork_core::internal::value::read).await
+    }
+
+    pub(super) async fn decoded_with<T>(&self, value: Blob, read: fn(&[u8]) -> Result<T, String>) -> T {
         let advice = "Keep its type, with new fields as an `Option`, or give it another name to do it again";
         self.or_stop(
-            ringwork_core::internal::value::read(&value)
-                .map_err(|why| format!("its recorded result cannot be read: {why}. {advice}")),
+            read(&value).map_err(|why| format!("its recorded result cannot be read: {why}. {advice}")),
         )
         .await
     }

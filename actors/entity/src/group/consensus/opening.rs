@@ -62,7 +62,8 @@ impl EntityBuilder for Registry {
             placement::LOCATIONS_FEATURE,
             placement::HISTORY_FEATURE,
         ]
-        .into_iter();
+        .into_iter()
+        .chain(cfg!(feature = "calendar").then_some(placement::CALENDAR_FEATURE));
         let known = known.filter(|_| !planted(Mutant::HideCollectionsFeature)).map(str::to_owned);
         let versions = placement::feature_of_versions(self.entities.iter().map(|kind| kind.version));
         known.chain(versions).collect()

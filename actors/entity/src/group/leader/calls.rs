@@ -7,7 +7,8 @@ use super::mode::{Obstacle, Work};
 use super::pending::Deferred;
 use super::{Background, Completion, Leader};
 use crate::call::collection::scope::Access;
-use crate::call::context::Context;
+use crate::call::context::{Context, StoredJobs};
+use crate::call::existing::{ABSENT, IF_EXISTS};
 use crate::call::growth;
 use crate::call::inner_calls::{Origin, Rows};
 use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, PUT, SET};
@@ -116,6 +117,10 @@ impl Leader {
     }
 
     pub(super) fn call(&mut self, mut invocation: Invocation) {
+        if invocation.call.method.starts_with(IF_EXISTS) {
+            invocation.call.method.remove(0);
+            invocation.call.needs_key = true;
+        }
         if planted(Mutant::GuardBeforeQueue)
             && !self.locks.is_empty()
             && let Ok(method) = self.method(&invocation.call)
@@ -173,6 +178,13 @@ impl Leader {
             self.pause_if_slow(&call.address, self.now().saturating_sub(begun));
             self.count_failure(&call.address, answer.as_ref().err());
             return self.answer(invocation, answer);
+        }
+        if call.needs_key
+            && let state @ (Ok(None) | Err(_)) = self.pending.get(&call.address.state())
+        {
+            // It gets a receipt, or a late repeat could run after its caller has learned that it did not.
+            let absent = Outcome { reply: ABSENT.into(), ..Outcome::default() };
+            return self.finish(invocation, begun, state.map(|_| absent).map_err(Fault::from), None);
         }
         if method.is_async {
             return self.lock(invocation, method, permit);
@@ -244,21 +256,32 @@ impl Leader {
         let mut input = self.input(call, origin)?;
         if method.takes_context {
             input.context.last_event_id = self.newest_event(&call.address)?;
+            self.show_jobs(call, &mut input);
         }
 
         let mut next_beat = None;
-        if let Identity::Timer(job) = &call.identity
-            && let Some(beat) = self.stored_job(&call.address.job(job))?.and_then(|stored| stored.beat)
-        {
-            let (beats, next) = beat.pass(input.context.now_ms());
-            (input.context.missed_beats, next_beat) = (beats - 1, Some(next));
+        if let Identity::Timer(job) = &call.identity {
+            let row = call.address.job(job);
+            if let Some(beat) = self.stored_job(&row)?.and_then(|stored| stored.beat) {
+                let (beats, next) = beat.pass(input.context.now_ms())?;
+                (input.context.missed_beats, next_beat) = (beats - 1, Some(next));
+            } else if let Some(jobs) = &mut input.context.stored_jobs {
+                jobs.unstored.insert(row, None);
+            }
         }
         Ok(method.run(input).map(move |outcome| Ok(Outcome { next_beat, ..outcome? })))
     }
 
+    /// Lets the author's code ask for the key's timers and runs.
+    pub(super) fn show_jobs(&self, call: &Call, input: &mut Input) {
+        let unstored = self.pending.unstored_jobs(&call.address);
+        input.context.stored_jobs = Some(StoredJobs { access: input.access.clone(), unstored });
+    }
+
     pub(super) fn input(&self, call: &Call, origin: Option<Arc<Origin>>) -> Result<Input, EntityError> {
         let stored = self.pending.get(&call.address.state())?;
-        let context = Context::new(call, origin, &self.local.caller, self.shared.clone());
+        let mut context = Context::new(call, origin, &self.local.caller, self.shared.clone());
+        context.exists = stored.is_some();
         let access = Access::new(self.pending.elements.clone(), call.address.clone(), context.starter.id());
         Ok(Input { stored, arguments: call.arguments.clone(), context, access })
     }

@@ -96,7 +96,7 @@ pub(super) struct Flows {
 pub(super) fn accounts_of(address: &Address, job: &Job) -> Accounts {
     let mut action = job.action().cloned();
     action.iter_mut().for_each(|action| action.name += address.entity());
-    Accounts::of(&format!("runs of {}", address.entity()), job.name(), action.as_ref())
+    Accounts::of(&["runs of ", address.entity()].concat(), job.name(), action.as_ref())
 }
 
 impl Flows {

@@ -142,6 +142,7 @@ impl Leader {
             if barred.is_brief { Fault::Busy } else { EntityError::Refused(barred.why).into() }
         })?;
         let mut input = self.input(call, None)?;
+        self.show_jobs(call, &mut input);
         input.stored = deleted.or(input.stored);
         // A shared read begins with its slowest subscriber. Those who may not read from there read by themselves.
         input.context.last_event_id = match events_after(call)? {

@@ -120,7 +120,7 @@ impl Leader {
         Ok(rows.into_iter().filter(|row| self.pending.unstored(row) != Some(&None)).collect())
     }
 
-    /// Keeps a run that ends with `changes`. An operator has terminated it unless it `has_returned`.
+    /// Keeps a run that ends with `changes`. It was terminated unless it `has_returned`.
     pub(super) fn add_ended_run(
         &self,
         address: &Address,

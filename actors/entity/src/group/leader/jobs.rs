@@ -11,7 +11,7 @@ use super::{Background, Completion, Leader};
 use crate::call::caller::Caller;
 use crate::call::protocol::{Call, Control, Delivered, Fault, Identity, ReplyTo, Task};
 use crate::error::EntityError;
-use crate::store::jobs::{Beat, StoredJob};
+use crate::store::jobs::{Repeat, StoredJob};
 use crate::store::rows::{self, Address, DUE, join};
 use crate::store::runs::workflow_of;
 use crate::store::view::Changes;
@@ -253,7 +253,7 @@ impl Leader {
         &self,
         address: &Address,
         job: &Job,
-        beat: Option<Beat>,
+        beat: Option<Repeat>,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         let row = address.job(job);
@@ -298,7 +298,8 @@ impl Leader {
             }
 
             // A repeating timer that fails waits no longer than for its next beat.
-            let next_ms = before.beat.map(|beat| beat.pass(self.now_ms() + FAILED_BEAT_PAUSE_MS).1.due_ms);
+            let passed = before.beat.as_ref().map(|beat| beat.pass(self.now_ms() + FAILED_BEAT_PAUSE_MS));
+            let next_ms = passed.and_then(Result::ok).map(|(_, next)| next.due_ms());
             let is_earlier =
                 |next_ms: &u64| job.error().is_some() && job.due_ms().is_none_or(|ms| *next_ms < ms);
             let job = match next_ms.filter(is_earlier) {

@@ -113,7 +113,7 @@ impl Leader {
         &self,
         call: &Call,
         job: &Job,
-        schedule: Schedule,
+        schedule: &Schedule,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         let Some(trace) = call.cause.trace.filter(|trace| trace.hops < HOPS_MAX) else { return Ok(()) };
@@ -121,7 +121,7 @@ impl Leader {
             return Ok(());
         };
         let expires_ms = match schedule {
-            Schedule::Repeating(..) | Schedule::CancelRun => return Ok(()),
+            Schedule::Repeating(..) | Schedule::CancelRun | Schedule::TerminateRun => return Ok(()),
             Schedule::Run(_) => due_ms + RUN_TRACED_FOR_MS,
             Schedule::Independent | Schedule::Ordered | Schedule::Strict => due_ms + JOB_TRACED_FOR_MS,
         };

@@ -10,7 +10,7 @@ use crate::group::scan::SharedScan;
 use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, Ticket};
 use crate::store::disk::{Table, parse};
-use crate::store::rows::{Address, CLOSED, CUT, ELEMENT, RESTORE, STANDBY, is_backed_up};
+use crate::store::rows::{Address, CLOSED, CUT, ELEMENT, JOB, RESTORE, RUNS, STANDBY, is_backed_up};
 use crate::store::view::{Changes, View};
 use bytes::Bytes;
 use ringwork_core::knobs;
@@ -52,6 +52,8 @@ pub(super) struct Batch {
     reply_bytes: usize,
     ticket: Option<Ticket>,
     is_committed: bool,
+    /// Whether it changes a job or a run.
+    has_jobs: bool,
     /// One stands for all steps and effects whose results it has.
     underway: Option<super::handover::Underway>,
 }
@@ -116,6 +118,23 @@ impl Pending {
         changes.get(row).map_or_else(|| self.read(row), |value| value.as_deref().map(parse).transpose())
     }
 
+    /// The rows of a key's timers and runs that are not stored yet.
+    pub(super) fn unstored_jobs(&self, address: &Address) -> Changes {
+        let mut rows = Changes::new();
+        let mut batches = self.batches.iter().filter(|batch| batch.has_jobs).peekable();
+        if batches.peek().is_none() {
+            return rows;
+        }
+
+        let (timers, runs) = (address.timer(""), address.runs());
+        for Batch { changes, .. } in batches {
+            let of_timers = changes.range(timers.clone()..).take_while(|(row, _)| row.starts_with(&timers));
+            let found = of_timers.chain(changes.get_key_value(&runs));
+            rows.extend(found.map(|(row, value)| (row.clone(), value.clone())));
+        }
+        rows
+    }
+
     /// Up to `most` stored rows of a range and all that wait, of which some may have been removed.
     pub(super) fn candidates(&self, range: &KeyRange, most: usize) -> Result<BTreeSet<Bytes>, StoreError> {
         let waiting = self.batches.iter().flat_map(|batch| batch.changes.range::<[u8], _>(range.bounds()));
@@ -146,6 +165,7 @@ impl Pending {
 
         let batch = self.open(knobs::bound("KiB of an entry", ENTRY_BYTES / 1024) * 1024);
         for (row, value) in changes {
+            batch.has_jobs |= matches!(row.first(), Some(&(JOB | RUNS)));
             let row_bytes = row.len();
             let bytes = |value: &Option<Bytes>| row_bytes + value.as_ref().map_or(0, Bytes::len);
             batch.bytes += bytes(&value);
@@ -184,7 +204,8 @@ impl Pending {
         // Each change of a collection also writes the state of its key.
         let depends_on_writes = || {
             let rows = [&address.state()[..], &address.newest_event(), &[RESTORE], STANDBY, CLOSED];
-            rows.iter().any(|row| self.unstored(row).is_some()) && !planted(Mutant::ReadPastOwnWrites)
+            let has_changes = rows.iter().any(|row| self.unstored(row).is_some());
+            (has_changes || !self.unstored_jobs(address).is_empty()) && !planted(Mutant::ReadPastOwnWrites)
         };
         if !self.is_pipelined || !self.batches.is_empty() && depends_on_writes() {
             return self.reply(reply, answer);

@@ -157,14 +157,14 @@ impl Leader {
         self.remove_run(address, run.id, changes)
     }
 
-    /// This is an operator's last resort, so records that cannot be read are only left out.
+    /// This may be an operator's last resort, so records that cannot be read are only left out.
     fn keep_terminated_run(
         &self,
         address: &Address,
         run: &Run,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        let job = self.stored_job(&address.message(run.id))?;
+        let job = self.job_after(changes, &address.message(run.id))?;
         let workflow = job.as_ref().and_then(|stored| workflow_of(&stored.job)).unwrap_or_default();
         let records = self.records(address, run).unwrap_or_default();
         let records = records.iter().map(|(name, record)| (&**name, record)).collect();
@@ -208,6 +208,19 @@ impl Leader {
     ) -> Result<(), EntityError> {
         let run = self.runs(address, changes)?.into_iter().find(|run| run.name == name && !run.is_cancelled);
         run.map_or(Ok(()), |run| self.wake_run(address, Run { is_cancelled: true, ..run }, changes))
+    }
+
+    pub(super) fn terminate_run(
+        &mut self,
+        address: &Address,
+        name: &str,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        let Some(run) = self.runs(address, changes)?.into_iter().find(|run| run.name == name) else {
+            return Ok(());
+        };
+        self.keep_terminated_run(address, &run, changes)?;
+        self.drop_run(address, &run, changes)
     }
 
     /// Returns whether there is such a run.

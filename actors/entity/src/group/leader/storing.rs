@@ -11,7 +11,7 @@ use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
 use crate::store::jobs::StoredJob;
-use crate::store::jobs::{Beat, Queued};
+use crate::store::jobs::{Queued, Repeat};
 use crate::store::rows::Address;
 use crate::store::view::Changes;
 use bytes::Bytes;
@@ -100,7 +100,7 @@ impl Leader {
             effects.jobs.retain(|(job, _)| !job.is_timer());
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
             // Before the jobs of the method, which may replace or cancel it.
-            self.put_job(address, &self.repeated(job, beat)?, Some(beat), &mut changes)?;
+            self.put_job(address, &self.repeated(job, beat.due_ms())?, Some(beat), &mut changes)?;
         }
         if !effects.deletes {
             self.add_past_call(call, is_error, &mut changes)?;
@@ -109,7 +109,7 @@ impl Leader {
             effects.jobs.sort_by_key(|(job, _)| job.id());
         }
         for (job, schedule) in effects.jobs {
-            self.pass_trace_on(call, &job, schedule, &mut changes)?;
+            self.pass_trace_on(call, &job, &schedule, &mut changes)?;
             self.schedule(call, job, schedule, &mut changes)?;
         }
 
@@ -125,16 +125,13 @@ impl Leader {
     }
 
     /// Each beat of a timer has an id of its own.
-    fn repeated(&self, timer: &Job, beat: Beat) -> Result<Job, EntityError> {
+    fn repeated(&self, timer: &Job, due_ms: u64) -> Result<Job, EntityError> {
         let id = self.local.caller.new_id();
         let placeholder = Outgoing::new("", b"-", Some(""), &());
-        let next = Starter::new(id, beat.due_ms).timer(
-            timer.name().clone(),
-            id,
-            Some((Duration::ZERO, placeholder)),
-        );
+        let next =
+            Starter::new(id, due_ms).timer(timer.name().clone(), id, Some((Duration::ZERO, placeholder)));
         let action = timer.action().cloned().ok_or(EntityError::Unknown)?;
-        Ok(next.map_err(EntityError::Failed)?.answered(beat.due_ms, action))
+        Ok(next.map_err(EntityError::Failed)?.answered(due_ms, action))
     }
 
     /// A timer that has this schedule already keeps its next beat, which may be overdue.
@@ -142,18 +139,18 @@ impl Leader {
         &self,
         address: &Address,
         job: &Job,
-        beat: Beat,
+        beat: Repeat,
         first_ms: u64,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         match self.job_after(changes, &address.job(job))? {
             Some(StoredJob { job: earlier, beat: Some(next) })
-                if next.continues(beat, first_ms, self.now_ms()) =>
+                if next.continues(&beat, first_ms, self.now_ms()) =>
             {
                 if earlier.action() == job.action() {
                     return Ok(());
                 }
-                self.put_job(address, &self.repeated(job, next)?, Some(next), changes)
+                self.put_job(address, &self.repeated(job, next.due_ms())?, Some(next), changes)
             }
             _ => self.put_job(address, job, Some(beat), changes),
         }
@@ -194,6 +191,9 @@ impl Leader {
         match schedule {
             Schedule::Run(entity) => self.add_run(call, entity, &job, changes),
             Schedule::CancelRun => self.cancel_run(address, &crate::store::runs::name_of(&job), changes),
+            Schedule::TerminateRun => {
+                self.terminate_run(address, &crate::store::runs::name_of(&job), changes)
+            }
             Schedule::Strict if !is_for_entity => {
                 Err(EntityError::Failed("only messages to entities have an order: use `send`".to_owned()))
             }
@@ -206,7 +206,10 @@ impl Leader {
                 self.enqueue(address, Queued { job, is_strict: false }, changes)
             }
             Schedule::Repeating(beat, first_ms) => {
-                self.require_upgrade("repeating timers")?;
+                match beat {
+                    Repeat::Interval(_) => self.require_upgrade("repeating timers")?,
+                    Repeat::Calendar(_) => self.local.caller.require_calendar()?,
+                }
                 self.set_interval(address, &job, beat, first_ms, changes)
             }
             Schedule::Independent if job.is_timer() && self.is_due_already(address, &job, changes)? => Ok(()),

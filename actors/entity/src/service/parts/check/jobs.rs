@@ -2,6 +2,7 @@
 
 use super::report::Report;
 use super::{Keys, Kinds, failed};
+use crate::call::existing::{ABSENT, unmarked};
 use crate::call::method::Method;
 use crate::error::panic_text;
 use crate::store::disk::parse;
@@ -37,6 +38,7 @@ pub(super) fn check_action(
     report: &mut Report,
 ) {
     let Action { service, name, body, .. } = action;
+    let name = if service.is_empty() { name } else { unmarked(name) };
     if !service.is_empty() && !kinds.contains_key(service.as_str()) {
         return report.warn(
             address,
@@ -113,7 +115,9 @@ pub(super) fn check_kept_replies(
         };
 
         report.checked.replies += 1;
-        if let Err(why) = guarded(|| (method.check_reply)(reply)) {
+        if !reply.starts_with(ABSENT)
+            && let Err(why) = guarded(|| (method.check_reply)(reply))
+        {
             let advice = "to return another type, add a new method";
             report.error(
                 &address,

@@ -1,0 +1,294 @@
+//! The nodes of a cluster, and how a request is repeated at them until one answers.
+
+use crate::error::RemoteError;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use reqwest::{Client, Response, Url};
+use ringwork_net::certificates;
+use serde::Deserialize;
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// It is long enough for the election of a new leader, and for the restart of a single node.
+pub(crate) const DEFAULT_WITHIN: Duration = Duration::from_secs(30);
+/// A node keeps an idempotency key for twice as long.
+const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
+
+/// The time for an attempt doubles whenever one takes too long, because the method itself may be slow.
+pub(crate) const FIRST_ATTEMPT_WITHIN: Duration = Duration::from_secs(3);
+const ATTEMPT_WITHIN_MAX: Duration = Duration::from_secs(90);
+/// It is shorter than an attempt, so a request that was never sent is known as such.
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// The backoff after each round in which all nodes have failed.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A node closes an idle connection later than this, so no request is sent into one that is just being closed.
+const IDLE_FOR: Duration = Duration::from_secs(30);
+
+const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// A cluster. Clones are cheap, and share their connections.
+#[derive(Clone)]
+pub struct Remote {
+    pub(crate) client: Client,
+    urls: Arc<[Url]>,
+    /// The position of the node that is asked first. It moves on when that node fails.
+    preferred: Arc<AtomicUsize>,
+}
+
+/// See [`Remote::builder`].
+#[must_use = "call `build`"]
+pub struct RemoteBuilder {
+    urls: Vec<String>,
+    token: Option<String>,
+    certificates: Option<PathBuf>,
+}
+
+impl RemoteBuilder {
+    /// Logs in with the token of a user. Spaces and line ends around it are ignored.
+    pub fn token(self, token: impl Into<String>) -> Self {
+        Self { token: Some(token.into()), ..self }
+    }
+
+    /// Trusts the `authority.pem` in this directory, besides the system's root certificates. If the directory has a
+    /// client certificate, as that of an operator does, the client logs in with it.
+    pub fn certificates(self, directory: impl Into<PathBuf>) -> Self {
+        Self { certificates: Some(directory.into()), ..self }
+    }
+
+    /// Checks the options and reads the certificates. The first call makes the first connection.
+    pub fn build(self) -> Result<Remote, RemoteError> {
+        let urls = self.urls.iter().map(|text| parse_url(text)).collect::<Result<Arc<[Url]>, _>>()?;
+        if urls.is_empty() {
+            return Err(RemoteError::Wrong("name at least one node, such as \"https://n1:8098\"".to_owned()));
+        }
+
+        let mut headers = HeaderMap::new();
+        if let Some(token) = &self.token {
+            let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+                .map_err(|_| RemoteError::Wrong("the token has a control character".to_owned()))?;
+            value.set_sensitive(true);
+            headers.insert(AUTHORIZATION, value);
+        }
+
+        let roots = rustls_native_certs::load_native_certs().certs;
+        let encryption = match &self.certificates {
+            Some(directory) => certificates::for_client(directory, roots).map_err(wrong)?,
+            None => certificates::for_client_that_trusts(roots).map_err(wrong)?,
+        };
+        let client = Client::builder()
+            .tls_backend_preconfigured(Arc::unwrap_or_clone(encryption))
+            .default_headers(headers)
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_WITHIN)
+            .pool_idle_timeout(IDLE_FOR);
+
+        // Clients begin at different nodes, which spreads their load.
+        let first = getrandom::u32().map_err(wrong)? as usize % urls.len();
+        Ok(Remote { client: client.build().map_err(wrong)?, urls, preferred: Arc::new(first.into()) })
+    }
+}
+
+pub(crate) fn wrong(error: impl ToString) -> RemoteError {
+    RemoteError::Wrong(error.to_string())
+}
+
+fn parse_url(text: &str) -> Result<Url, RemoteError> {
+    let is_plain = |url: &Url| {
+        let has_more =
+            url.query().or(url.fragment()).or(url.password()).is_some() || !url.username().is_empty();
+        ["http", "https"].contains(&url.scheme()) && !has_more
+    };
+
+    // The text is not repeated, because it may have a password.
+    let advice = "a node is named like \"https://n1:8098\", without a login or a query";
+    Url::parse(text.trim()).ok().filter(is_plain).ok_or_else(|| wrong(advice))
+}
+
+/// The URL of a route of a key.
+pub(crate) fn route(node: &Url, segments: [&str; 3]) -> Url {
+    // A URL would drop the line ends and tabs in a key, so all but its letters and digits are encoded here.
+    let encoded = |byte: u8| match byte {
+        b'-' | b'_' => char::from(byte).to_string(),
+        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    let path = segments.map(|segment| segment.bytes().map(encoded).collect::<String>()).join("/");
+
+    let mut url = node.clone();
+    url.set_path(&format!("{}/{path}", node.path().trim_end_matches('/')));
+    url
+}
+
+/// A URL cannot have these keys as a part of its path.
+pub(crate) fn check_key(key: &str) -> Result<(), RemoteError> {
+    if ["", ".", ".."].contains(&key) {
+        Err(wrong(format!("the key {key:?} cannot be reached over HTTP")))
+    } else {
+        Ok(())
+    }
+}
+
+/// The body of an error of a node.
+#[derive(Deserialize)]
+pub(crate) struct Problem {
+    pub(crate) code: String,
+    detail: String,
+    /// What a method has returned as its `Err`.
+    #[serde(default)]
+    pub(crate) error: serde_json::Value,
+}
+
+/// Why one attempt has no reply.
+pub(crate) enum Miss {
+    /// The node has done nothing, and another attempt may succeed.
+    Refused(String),
+    /// The node may have carried the request out.
+    Unknown(String),
+    /// The node has done nothing. During a deploy, another one may know the route or the argument.
+    Lacking(RemoteError),
+    /// The node has done nothing, and no other one would.
+    Final(RemoteError),
+}
+
+impl From<reqwest::Error> for Miss {
+    fn from(error: reqwest::Error) -> Self {
+        let error = error.without_url();
+        let causes = std::iter::successors(Some(&error as &dyn Error), |cause| (*cause).source());
+        let why = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
+        match () {
+            () if error.is_builder() => Self::Final(RemoteError::Wrong(why)),
+            () if error.is_connect() => Self::Refused(why),
+            () => Self::Unknown(why),
+        }
+    }
+}
+
+impl Miss {
+    pub(crate) fn of(status: u16, Problem { code, detail, .. }: Problem) -> Self {
+        let is_of_a_version = ["no-such-route", "bad-body", "unknown-parameter"].contains(&code.as_str());
+        match status {
+            504 => Self::Unknown(detail),
+            408 | 429 | 503 => Self::Refused(detail),
+            _ if is_of_a_version => Self::Lacking(RemoteError::Rejected { status, code, detail }),
+            _ => Self::Final(RemoteError::Rejected { status, code, detail }),
+        }
+    }
+}
+
+pub(crate) async fn body_of(mut response: Response) -> Result<Vec<u8>, Miss> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > ANSWER_BYTES_MAX {
+            return Err(Miss::Unknown(format!("the answer has more than {ANSWER_BYTES_MAX} bytes")));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// Reads an answer that is no success.
+pub(crate) async fn problem_of(response: Response) -> Result<Problem, Miss> {
+    let status = response.status();
+    let is_of_a_node =
+        response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/problem+json");
+    let body = body_of(response).await?;
+
+    serde_json::from_slice(&body).ok().filter(|_| is_of_a_node).ok_or_else(|| {
+        let detail = format!("something other than a node has answered with {status}");
+        match status.as_u16() {
+            // A proxy cannot know what the node has done.
+            408 | 429 | 500.. => Miss::Unknown(detail),
+            status => Miss::Final(RemoteError::Rejected { status, code: String::new(), detail }),
+        }
+    })
+}
+
+/// How all attempts have ended without a reply.
+pub(crate) struct Failure {
+    pub(crate) error: RemoteError,
+    /// Whether any of them may have been carried out. A later refusal does not undo that.
+    pub(crate) may_have_run: bool,
+}
+
+#[allow(clippy::disallowed_methods)] // a client has no node whose clock it could ask
+fn now() -> Instant {
+    Instant::now()
+}
+
+impl Remote {
+    /// Begins with the addresses of some nodes or load balancers, such as `https://n1:8098`.
+    pub fn builder(urls: impl IntoIterator<Item = impl AsRef<str>>) -> RemoteBuilder {
+        let urls = urls.into_iter().map(|url| url.as_ref().to_owned()).collect();
+        RemoteBuilder { urls, token: None, certificates: None }
+    }
+
+    pub(crate) fn prefer_next_node(&self) {
+        self.preferred.store((self.preferred.load(Relaxed) + 1) % self.urls.len(), Relaxed);
+    }
+
+    /// Makes attempts at one node after the other. Each gets the node's URL and its own time limit.
+    pub(crate) async fn repeat<T, F: Future<Output = Result<T, Miss>>>(
+        &self,
+        within: Duration,
+        attempt: impl Fn(Url, Duration) -> F,
+    ) -> Result<T, Failure> {
+        if within.is_zero() || within > WITHIN_MAX {
+            let error =
+                wrong(format!("a deadline of {within:?}: more than zero and up to 12 hours are allowed"));
+            return Err(Failure { error, may_have_run: false });
+        }
+
+        let deadline = now() + within;
+        let first = self.preferred.load(Relaxed);
+        let mut attempt_within = FIRST_ATTEMPT_WITHIN;
+        let mut pause = PAUSE_MIN;
+        let mut may_have_run = false;
+        let mut lacking = None;
+
+        let mut number = 0;
+        loop {
+            let position = (first + number) % self.urls.len();
+            let url = &self.urls[position];
+            let limit = attempt_within.min(deadline.saturating_duration_since(now()));
+            let result = timeout(limit, attempt(url.clone(), attempt_within)).await.unwrap_or_else(|_| {
+                attempt_within = ATTEMPT_WITHIN_MAX.min(2 * attempt_within);
+                Err(Miss::Unknown(format!("no answer within {limit:?}")))
+            });
+
+            may_have_run |= matches!(result, Err(Miss::Unknown(_)));
+            let error = match result {
+                Ok(reply) => return Ok(reply),
+                Err(Miss::Final(error)) => return Err(Failure { error, may_have_run }),
+                Err(Miss::Lacking(error)) => lacking.insert(error).clone(),
+                Err(Miss::Refused(why) | Miss::Unknown(why)) => RemoteError::Refused(format!("{url}: {why}")),
+            };
+
+            number += 1;
+            let _ =
+                self.preferred.compare_exchange(position, (position + 1) % self.urls.len(), Relaxed, Relaxed);
+            let has_asked_all = number.is_multiple_of(self.urls.len());
+            if let Some(error) = lacking.take_if(|_| has_asked_all && !may_have_run) {
+                return Err(Failure { error, may_have_run });
+            }
+
+            // An attempt without enough time would turn a refusal into an unknown outcome.
+            let waits = if has_asked_all { jittered(pause) } else { Duration::ZERO };
+            if now() + waits + PAUSE_MAX.min(within / 4) >= deadline {
+                return Err(Failure { error, may_have_run });
+            }
+            if has_asked_all {
+                sleep(waits).await;
+                pause = PAUSE_MAX.min(2 * pause);
+            }
+        }
+    }
+}
+
+/// Between half of a pause and all of it, so that clients do not all come back at once.
+fn jittered(pause: Duration) -> Duration {
+    pause / 2 + pause * (getrandom::u32().unwrap_or(0) % 512) / 1024
+}

@@ -1,0 +1,140 @@
+//! Runs a node beside an application that has its own `main`, runtime and server.
+
+use ringwork_cluster::actor::{ActorModule, OfActor};
+use ringwork_core::module::item_module::{ItemModule, OfItems};
+use ringwork_core::module::vnode::Vnode;
+use ringwork_runtime::node::{NodeCore, ServiceFinder};
+use ringwork_server::modules::{Application, Modules, Service};
+use std::error::Error;
+use std::fmt;
+use std::io::Write;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::Arc;
+use tokio::sync::{oneshot, watch};
+
+/// The thread takes the place of a main thread, so it gets the stack that Linux gives that.
+const STACK_BYTES: usize = 8 * 1024 * 1024;
+
+/// The node in this process, for the application of [`run_beside`]. Clones are cheap, and work on any thread.
+#[derive(Clone)]
+pub struct RunningNode {
+    core: Arc<NodeCore>,
+    services: ServiceFinder,
+    address: SocketAddr,
+    is_stopping: watch::Receiver<bool>,
+}
+
+/// The application has asked for an entity or a module that its [`Modules`] lack.
+pub struct NotHosted(&'static str);
+
+impl NotHosted {
+    #[doc(hidden)]
+    pub fn module(name: &'static str) -> Self {
+        Self(name)
+    }
+}
+
+impl fmt::Display for NotHosted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "this node does not host {}: add it to its `Modules`", self.0)
+    }
+}
+
+impl fmt::Debug for NotHosted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Error for NotHosted {}
+
+impl RunningNode {
+    /// Calls an actor module, as in `node.actor::<Rooms>()?.at("lobby").send(…)`.
+    pub fn actor<A: ActorModule>(&self) -> Result<Service<OfActor<A>>, NotHosted> {
+        self.service()
+    }
+
+    /// Calls a module of items, as in `node.items::<Visits>()?.at("ann").run(…)`.
+    pub fn items<M: ItemModule>(&self) -> Result<Service<OfItems<M>>, NotHosted> {
+        self.service()
+    }
+
+    /// Calls any merging module.
+    pub fn service<V: Vnode>(&self) -> Result<Service<V>, NotHosted> {
+        self.services.find().ok_or(NotHosted(V::SERVICE))
+    }
+
+    /// Where the node itself serves HTTP.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Completes when the application has to end, as after SIGTERM. The node goes on until the application has
+    /// returned, but for no longer than `http.shutdown_timeout`.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_stopping = self.is_stopping.clone();
+        // An error means that the node has ended.
+        async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
+    }
+
+    #[doc(hidden)]
+    pub fn core(&self) -> &NodeCore {
+        &self.core
+    }
+}
+
+/// Like [`run`](crate::program::run), within an `async` program such as one with `#[tokio::main]`. `modules` is called
+/// on the node's own thread. Return the result from `main`.
+///
+/// `application` runs on the caller's runtime once the node is ready, and not at all for a command such as `status`.
+/// When it returns, the node stops gracefully. Its error is printed, and makes the exit code 1.
+pub async fn run_beside(
+    modules: impl FnOnce() -> Modules + Send + 'static,
+    application: impl AsyncFnOnce(RunningNode) -> Result<(), Box<dyn Error>>,
+) -> ExitCode {
+    let (tell_ready, ready) = oneshot::channel();
+    let (tell_ended, ended) = oneshot::channel();
+    let exited = spawn_node(Box::new(modules), tell_ready, ended);
+
+    let run_application = async {
+        if let Ok(node) = ready.await {
+            let result = application(node).await.map_err(|error| error.to_string());
+            let _ = tell_ended.send(result);
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        // Without a code the thread has panicked or not started, which has been printed.
+        code = exited => code.unwrap_or(ExitCode::FAILURE),
+        never = run_application => never,
+    }
+}
+
+/// It is not generic, or each program would compile it. Returns what receives the exit code.
+fn spawn_node(
+    modules: Box<dyn FnOnce() -> Modules + Send>,
+    tell_ready: oneshot::Sender<RunningNode>,
+    ended: oneshot::Receiver<Result<(), String>>,
+) -> oneshot::Receiver<ExitCode> {
+    let (tell_exited, exited) = oneshot::channel();
+    let run = move || {
+        let application: Application = Box::new(|node, address, is_stopping| {
+            let (core, services) = (node.core().clone(), node.service_finder());
+            let _ = tell_ready.send(RunningNode { core, services, address, is_stopping });
+            // Without a result, the caller has dropped the future of `run_beside`.
+            Box::pin(async { ended.await.unwrap_or(Ok(())) })
+        });
+
+        let mut modules = modules();
+        modules.replace_application(Some(application));
+        let _ = tell_exited.send(ringwork_cli::program::run(modules));
+    };
+
+    #[allow(clippy::disallowed_methods)] // no node exists yet that could start it
+    let spawned = std::thread::Builder::new().name("ringwork".to_owned()).stack_size(STACK_BYTES).spawn(run);
+    if let Err(error) = spawned {
+        let _ = writeln!(std::io::stderr(), "error: cannot start the thread of the node: {error}");
+    }
+    exited
+}
