@@ -22,6 +22,8 @@ if [ $# -eq 0 ]; then
     --bin ringwork --example two_modules
   tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
   tests/drills/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
+  tests/drills/box_office.py
+  scripts/other-systems.sh
   tests/clients/node --install
   tests/clients/node
   tests/clients/nginx

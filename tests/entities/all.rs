@@ -8,6 +8,7 @@ mod archive_scripts;
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;
+mod calendar;
 mod club;
 mod club_scripts;
 mod collections;
@@ -15,12 +16,15 @@ mod deploys;
 mod history;
 mod jobs;
 mod logs;
+mod lookups;
 mod migrations;
 mod nodes;
+mod own_types;
 mod probe;
 mod program_version;
 mod quarantine;
 mod reference;
+mod remote;
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/rooms.rs"]
 mod rooms;

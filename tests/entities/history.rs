@@ -137,6 +137,18 @@ fn a_key_keeps_its_last_calls() {
 }
 
 #[test]
+fn a_terminated_run_keeps_why_it_was_stuck() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = crate::nodes::launch(directory.path()).variable("LEDGER_VERSION", "trip").attempt().unwrap();
+    node.ask("POST", "/trips/a/start_faulty", r#"{"name": "r", "fault": "panic"}"#);
+    wait_until("it is stuck", || run(&node, "entities runs").unwrap().contains("stuck"));
+
+    run(&node, "entities cancel trips a r --force").unwrap();
+    let shown = run(&node, "entities history trips a").unwrap();
+    assert!(shown.contains("as asked"), "{shown}");
+}
+
+#[test]
 fn ended_runs_are_listed_backed_up_and_erased() {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let node = parcels(directories[0].path()).attempt().unwrap();

@@ -89,6 +89,31 @@ impl Process {
     async fn timed(_flow: &Flow<Self>) { let _ = std::time::SystemTime::now(); } // error: read the clock in
 }
 
+#[derive(Serialize, Deserialize)]
+enum Status {
+    Open,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Desk {
+    counts: Map<Status, u32>, // error: add `#[derive(Ordered)]`
+}
+
+#[ringwork::entity("a")]
+#[rustfmt::skip]
+impl Desk {
+    #[index]
+    fn by_status(&self) -> Status { Status::Open } // error: add `#[derive(Ordered)]`
+}
+
+#[derive(Ordered)]
+struct Pair(u8, Status); // error: add `#[derive(Ordered)]`
+
+#[derive(Ordered)]
+enum Computed {
+    First = 1 + 1, // error: write a plain number
+}
+
 fn main() {
     Modules::default().entity::<Misplaced>(); // error: put `#[ringwork::entity("name")]`
 }

@@ -59,8 +59,7 @@ impl Account {
 
     #[route]
     async fn is_richer_than(&self, context: &Context, other: String) -> Result<bool, String> {
-        let reply = context.entities::<Account>().at(other).balance().await;
-        let their_cents = reply.map_err(|error| error.to_string())?;
+        let their_cents = context.entities::<Account>().at(other).balance().await?;
         Ok(self.cents > their_cents)
     }
 }

@@ -191,7 +191,8 @@ async function offerRoutes(entities, signal) {
     methodRoutes.set(`${entity} ${method}`, { entity, method, writes: Boolean(write), names });
   }
 
-  offer("entities-call", "route", [...methodRoutes.keys()]);
+  // Opening a key fills it in. With a method chosen beforehand, one click would then change that key.
+  offer("entities-call", "route", ["", ...methodRoutes.keys()]);
   if (methodRoutes.size) suggestArguments();
 }
 

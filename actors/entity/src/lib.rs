@@ -50,11 +50,10 @@ pub mod entities {
     pub use crate::flow_test::FlowTest;
     pub use crate::key_test::{KeyTest, TestedKey};
     pub use crate::service::registration::{HostEntities, ReachEntities, ServeEntities};
-    pub use ringwork_core::module::item::order::Ordered;
     pub use ringwork_entity_macro::include_folder;
     pub use ringwork_node::modules::Visitor;
     #[doc(no_inline)]
     pub use ringwork_node::prelude::{
-        CallId, Effect, HttpClient, LoggedIn, Modules, Problem, http_client, traceparent, web,
+        CallId, Effect, HttpClient, LoggedIn, Modules, Ordered, Problem, http_client, traceparent, web,
     };
 }

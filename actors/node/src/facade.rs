@@ -12,6 +12,9 @@ pub mod prelude {
         Merged, Min, OfItems, Once, Outcome, Outgoing, Ranking, Resolution, Runs, SavedItems, Turn, Vnode,
         Wire,
     };
+    // Only the derive: the trait's `put` would hide that of other traits, such as `BufMut`.
+    #[doc(inline)]
+    pub use ringwork_derive::Ordered;
     #[doc(inline)]
     pub use ringwork_platform::trace::traceparent;
     #[doc(inline)]

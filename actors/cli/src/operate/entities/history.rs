@@ -67,7 +67,7 @@ pub async fn show(arguments: HistoryArguments, output: &mut dyn Write) -> Result
 
     let KeyHistory { calls, runs } = understood(answer)?;
     if calls.is_empty() {
-        let causes = "the key does not exist, or has had no write since its entity got `history = …`";
+        let causes = "its entity needs `history = …`, and the key a write since then";
         write_line(output, &format!("no calls are kept: {causes}"))?;
     } else {
         let mut table =

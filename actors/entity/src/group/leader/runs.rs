@@ -12,7 +12,7 @@ use crate::mutant::{Mutant, planted};
 use crate::store::disk::parse;
 use crate::store::jobs::StoredJob;
 use crate::store::rows::{Address, STUCK, between, join};
-use crate::store::runs::{Record, Run, Runs, name_of, workflow_of};
+use crate::store::runs::{AwaitKind, Failure, Record, Run, Runs, name_of, workflow_of};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::module::call_id::CallId;
@@ -166,7 +166,18 @@ impl Leader {
     ) -> Result<(), EntityError> {
         let job = self.job_after(changes, &address.message(run.id))?;
         let workflow = job.as_ref().and_then(|stored| workflow_of(&stored.job)).unwrap_or_default();
-        let records = self.records(address, run).unwrap_or_default();
+        let mut records = self.records(address, run).unwrap_or_default();
+
+        // No record says why a run is stuck after a panic.
+        if let Some(error) = job.as_ref().and_then(|stored| stored.job.error()).filter(|_| run.is_stuck) {
+            let failure =
+                Some(Box::new(Failure { attempts: 1, error: error.to_owned(), retries: run.retries }));
+            let begun_ms = self.now_ms();
+            let record =
+                Record { kind: AwaitKind::Step, begun_ms, due_ms: 0, failure, message: None, end: None };
+            records.push(("(stuck)".into(), record));
+        }
+
         let records = records.iter().map(|(name, record)| (&**name, record)).collect();
         self.add_ended_run(address, (run, workflow), records, false, changes)
     }

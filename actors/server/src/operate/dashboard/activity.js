@@ -32,7 +32,7 @@ function showActivity({ methods, silent }) {
 
   const headings = ["Module", "Name", "Kind", "#Calls/s", "#Declined/s", "#Failed/s", "#Runs for", "#Runs, p99", "#Waits for", "#Waits, p99", "#Failed since the start"];
   show("#activity-methods", rows.length ? table(headings, rows) : "No method of an entity or an actor module has run yet.");
-  show("#activity-silent", silent.length ? `The figures lack ${silent.join(", ")}, which did not answer.` : "");
+  show("#activity-silent", silent.length ? `The figures lack ${silent.join(", ")}, which did not answer, or run an earlier release.` : "");
 }
 
 /** @param {AbortSignal} signal */
@@ -43,7 +43,7 @@ async function showBusiestKeys(signal) {
     const open = await keyOpeners.find(module);
     return [module, open ? button(key, "quiet", () => open(key)) : key, perSecond(rate)];
   }));
-  show("#activity-keys", rows.length ? table(["Module", "Key", "#Calls/s"], rows) : "No key has been called.");
+  show("#activity-keys", rows.length ? table(["Module", "Key", "#Calls/s"], rows) : "No key of an entity or an actor module has been called.");
 }
 
 async function openActivity() {

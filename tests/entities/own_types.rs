@@ -1,0 +1,178 @@
+//! A program's own types as keys and terms, also across deploys, and the usual methods of collections.
+
+use ringwork::entities::*;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// One release of a desk, with its own definition of the status.
+macro_rules! release {
+    ($module:ident, $($variants:tt)*) => {
+        mod $module {
+            use super::*;
+
+            #[derive(Serialize, Deserialize, Ordered)]
+            pub(super) enum Status { $($variants)* }
+
+            #[derive(Default, Serialize, Deserialize)]
+            pub(super) struct Desk {
+                counts: Map<(String, Status), u32>,
+            }
+
+            #[ringwork::entity("desks")]
+            impl Desk {
+                fn count(&mut self, status: Status) -> u32 {
+                    let mut count = self.counts.entry(("ann".to_owned(), status)).or_default();
+                    *count += 1;
+                    *count
+                }
+
+                #[index]
+                fn statuses(&self) -> Vec<Status> {
+                    self.counts.keys().map(|(_, status)| status).collect()
+                }
+            }
+        }
+    };
+}
+
+release!(first, Open, Paid, Closed);
+release!(longer, Open, Paid, Closed, Refunded);
+release!(swapped, Paid, Open, Closed);
+release!(inserted, Open, Held, Paid, Closed);
+release!(
+    renamed,
+    Open,
+    #[ordered(formerly = "Paid")]
+    Settled
+);
+release!(numbered, Closed = 3, Paid = 2, Open = 1);
+
+fn desk_with_one_paid() -> KeyTest<first::Desk> {
+    let mut desk = KeyTest::<first::Desk>::new("a");
+    assert_eq!(desk.call().count(first::Status::Paid), Ok(1));
+    desk
+}
+
+fn is_refused(reply: Result<u32, EntityError>) -> bool {
+    reply.is_err_and(|error| error.to_string().contains("add variants at the end"))
+}
+
+#[test]
+fn variants_that_have_moved_are_refused_and_nothing_is_lost() {
+    let mut desk = desk_with_one_paid().deploy::<swapped::Desk>();
+    assert!(is_refused(desk.call().count(swapped::Status::Open)));
+    let mut desk = desk.deploy::<inserted::Desk>();
+    assert!(is_refused(desk.call().count(inserted::Status::Held)));
+
+    assert_eq!(desk.deploy::<first::Desk>().call().count(first::Status::Paid), Ok(2));
+}
+
+#[test]
+fn variants_can_be_added_renamed_and_numbered() {
+    let mut desk = desk_with_one_paid().deploy::<renamed::Desk>();
+    assert_eq!(desk.call().count(renamed::Status::Settled), Ok(2));
+    let mut desk = desk.deploy::<numbered::Desk>();
+    assert_eq!(desk.call().count(numbered::Status::Paid), Ok(3));
+    let mut desk = desk.deploy::<longer::Desk>();
+    assert_eq!(desk.call().count(longer::Status::Closed), Ok(1));
+
+    // A rollback works for as long as the map has not used the new variant.
+    let mut desk = desk.deploy::<first::Desk>();
+    assert_eq!(desk.call().count(first::Status::Paid), Ok(4));
+    let mut desk = desk.deploy::<longer::Desk>();
+    assert_eq!(desk.call().count(longer::Status::Refunded), Ok(1));
+    assert!(is_refused(desk.deploy::<first::Desk>().call().count(first::Status::Paid)));
+}
+
+#[test]
+fn an_index_is_built_again_after_its_variants_have_moved() {
+    let definition = ringwork::generated::internal::Index::define::<first::Status>("1 0", "Status");
+    assert_ne!(ringwork::generated::internal::Index::define::<swapped::Status>("1 0", "Status"), definition);
+    assert_eq!(ringwork::generated::internal::Index::define::<numbered::Status>("1 0", "Status"), definition);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Tally {
+    counts: Map<String, u32>,
+    lines: Log<u32>,
+}
+
+/// Does the same to a `Map` and to a `BTreeMap`, and returns what it has seen.
+macro_rules! change {
+    ($map:expr, $choice:expr, $key:expr) => {
+        match $choice % 9 {
+            0 => format!("{:?}", $map.pop_first()),
+            1 => format!("{:?}", $map.pop_last()),
+            2 => format!("{:?}", $map.retain(|_, count| *count != 3)),
+            3 => format!("{:?}", $map.get_mut(&$key).map(|mut count| *count += 2)),
+            4 => format!("{:?}", ($map.first_key_value(), $map.last_key_value())),
+            5 => format!("{:?}", Vec::from_iter($map.values().rev())),
+            6 => format!("{:?}", Vec::from_iter(&$map)),
+            _ => format!("{}", *$map.entry($key).and_modify(|count| *count += 1).or_insert(1)),
+        }
+    };
+}
+
+#[ringwork::entity("tallies")]
+impl Tally {
+    fn change(&mut self, choice: u64, key: String) -> String {
+        change!(self.counts, choice, key)
+    }
+
+    fn move_to_lines(&mut self) -> (Option<u32>, Option<u32>, Vec<u32>) {
+        for (_, count) in std::mem::take(&mut self.counts) {
+            self.lines.push(count);
+        }
+        if let Some(mut first) = self.lines.get_mut(0) {
+            *first += 100;
+        }
+        (self.lines.first(), self.lines.last(), self.lines.values().collect())
+    }
+
+    fn panic_while_changing(&mut self) {
+        let mut count = self.counts.entry("lost".to_owned()).or_default();
+        *count += 1;
+        panic!("as asked");
+    }
+}
+
+#[test]
+#[allow(unused_mut)] // only the guard of a `Map` needs it
+fn a_map_behaves_like_that_of_the_standard_library() {
+    let mut tally = KeyTest::<Tally>::new("a");
+    let mut model = BTreeMap::<String, u32>::new();
+    assert!(tally.call().panic_while_changing().is_err());
+
+    for number in (0..600_u64).map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) {
+        let key = (number / 9 % 12).to_string();
+        assert_eq!(tally.call().change(number, key.clone()), Ok(change!(model, number, key)));
+    }
+
+    tally.call().change(8, "last".to_owned()).unwrap();
+    let mut lines = Vec::from_iter(model.into_values().chain([1]));
+    lines[0] += 100;
+    assert_eq!(tally.call().move_to_lines(), Ok((lines.first().copied(), lines.last().copied(), lines)));
+}
+
+#[derive(Clone, Serialize, Deserialize, Ordered)]
+struct UserId(String);
+
+#[derive(Default, Serialize, Deserialize)]
+struct TypedTally {
+    counts: Map<UserId, u32>,
+    lines: Log<u32>,
+}
+
+#[ringwork::entity("tallies")]
+impl TypedTally {
+    fn get(&self, user: UserId) -> Option<u32> {
+        self.counts.get(&user)
+    }
+}
+
+#[test]
+fn a_newtype_reads_the_keys_of_its_inner_type() {
+    let mut tally = KeyTest::<Tally>::new("a");
+    tally.call().change(8, "ann".to_owned()).unwrap();
+    assert_eq!(tally.deploy::<TypedTally>().call().get(UserId("ann".to_owned())), Ok(Some(1)));
+}

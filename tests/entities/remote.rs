@@ -1,0 +1,140 @@
+//! The client for other processes, against a real node. tests/drills/box_office.py runs it through kills.
+
+use ringwork::entities::*;
+use ringwork::server::{Served, serve};
+use ringwork::settings::Settings;
+use ringwork_client::{Remote, RemoteEntities, RemoteError};
+use ringwork_test_support::address::own_address;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
+enum Shortage {
+    Missing { cents: u64 },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Purse {
+    cents: u64,
+}
+
+#[ringwork::entity("purses", events)]
+impl Purse {
+    #[route]
+    fn deposit(&mut self, context: &mut Context, cents: u64) -> u64 {
+        self.cents += cents;
+        context.publish(format!("line\n{cents}"));
+        self.cents
+    }
+
+    #[route]
+    fn withdraw(&mut self, cents: u64) -> Result<(), Shortage> {
+        assert!(cents != 13, "as asked");
+        self.cents =
+            self.cents.checked_sub(cents).ok_or_else(|| Shortage::Missing { cents: cents - self.cents })?;
+        Ok(())
+    }
+
+    #[route]
+    fn echo(
+        &self,
+        context: &Context,
+        text: Option<String>,
+        list: Vec<String>,
+        pair: (i8, Shortage),
+    ) -> String {
+        format!("{:?}", (context.key(), text, list, pair))
+    }
+
+    fn without_route(&self) {}
+}
+
+pub(crate) async fn serve_in(directory: &Path, modules: Modules) -> Served {
+    let mut settings = Settings::default();
+    settings.node.data_dir = directory.to_owned();
+    settings.cluster.ring_size = 4;
+    settings.http.address = own_address();
+    settings.cluster.address = own_address();
+    serve(&settings, modules).await.unwrap()
+}
+
+fn purses_at(addresses: &[SocketAddr]) -> RemoteEntities<Purse> {
+    Remote::builder(addresses.iter().map(|address| format!("http://{address}/"))).build().unwrap().entities()
+}
+
+/// Passes each request on, and cuts the connection when the answer begins.
+async fn losing_answers(node: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind(own_address()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (mut answers, mut requests) = TcpStream::connect(node).await.unwrap().into_split();
+            tokio::select! {
+                _ = tokio::io::copy(&mut client, &mut requests) => {}
+                _ = answers.read_u8() => {}
+            }
+            let _ = client.shutdown().await;
+        }
+    });
+    address
+}
+
+#[actix_rt::test]
+async fn calls_have_the_types_and_the_replies_of_their_methods() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = serve_in(directory.path(), Modules::default().entity::<Purse>()).await;
+    let purses = purses_at(&[node.address()]);
+
+    let mut events = purses.follow("ann", None).await.unwrap();
+    assert_eq!(tokio::spawn(purses.at("ann").deposit(5)).await.unwrap(), Ok(5));
+    assert_eq!(purses.at("ann").withdraw(2).await, Ok(Ok(())));
+    assert_eq!(purses.at("ann").withdraw(7).await, Ok(Err(Shortage::Missing { cents: 4 })));
+    assert_eq!(events.next().await.unwrap().parse::<String>().unwrap(), "line\n5");
+
+    for text in ["", "7", "null", "[1]", "a/b c+d%20&é\n\t?#", "{\"a\""] {
+        for list in [vec![], vec![text.to_owned()], vec![text.to_owned(), "b".to_owned()]] {
+            let key = format!(" {text}");
+            let given = Some(text.to_owned()).filter(|_| list.len() != 2);
+            let expected = format!("{:?}", (&key, &given, &list, (-1, Shortage::Missing { cents: 2 })));
+            assert_eq!(
+                purses.at(key).echo(given, list, (-1, Shortage::Missing { cents: 2 })).await,
+                Ok(expected)
+            );
+        }
+    }
+
+    assert!(matches!(purses.at("ann").withdraw(13).await, Err(RemoteError::Rejected { status: 500, .. })));
+    assert!(matches!(purses.at("ann").without_route().await, Err(RemoteError::Rejected { status: 404, .. })));
+    assert!(matches!(purses.at("..").deposit(1).await, Err(RemoteError::Wrong(_))));
+    assert!(matches!(purses.at("a").deposit(1).within(Duration::MAX).await, Err(RemoteError::Wrong(_))));
+    assert!(Remote::builder(["n1:8098"]).build().is_err() && Remote::builder([""; 0]).build().is_err());
+    node.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn a_lost_answer_is_unknown_and_its_repeat_takes_effect_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = serve_in(directory.path(), Modules::default().entity::<Purse>()).await;
+    let (dead, losing) = (own_address(), losing_answers(node.address()).await);
+    assert_eq!(purses_at(&[node.address()]).at("ann").deposit(0).await, Ok(0));
+
+    let briefly = Duration::from_secs(3);
+    let refused = purses_at(&[dead]).at("ann").deposit(1).within(briefly).await;
+    assert!(matches!(refused, Err(RemoteError::Refused(_))), "{refused:?}");
+
+    // The refusal of the second node does not undo what the first one may have done.
+    let unknown = purses_at(&[losing, dead]).at("ann").deposit(10).within(briefly).await;
+    let Err(RemoteError::Unknown { idempotency_key, .. }) = unknown else { panic!("{unknown:?}") };
+    assert_eq!(purses_at(&[node.address()]).at("ann").deposit(10).once(idempotency_key).await, Ok(10));
+
+    // Each new client begins at a random node.
+    for count in 1..=20 {
+        let purses = purses_at(&[losing, dead, node.address()]);
+        assert_eq!(purses.at("ann").deposit(100).await, Ok(10 + 100 * count));
+    }
+    node.stop().await.unwrap();
+}
