@@ -22,6 +22,7 @@ if [ $# -eq 0 ]; then
     --bin ringwork --example two_modules
   tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
   tests/drills/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
+  cargo test --package ringwork-entity --features calendar --lib store::jobs
   tests/drills/box_office.py
   scripts/other-systems.sh
   tests/clients/node --install

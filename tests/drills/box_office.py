@@ -229,6 +229,7 @@ def process(testbed: Testbed, _: argparse.Namespace) -> None:
         require(b"100" in slow.recv(100), "axum has not begun the request")
         node.process.send_signal(signal.SIGTERM)
         wait_until("the node stops", lambda: "stopping:" in node.log.read_text())
+        wait_until("the probe fails", lambda: node.ask("GET", "/health/ready").status == 503)
         time.sleep(1)
         slow.sendall(wish)
         require(b" 200 " in slow.recv(1000), "the node has stopped before the application")
@@ -238,6 +239,14 @@ def process(testbed: Testbed, _: argparse.Namespace) -> None:
     with socket.create_server(("127.0.0.1", FIRST_PORT + 1000)):
         node.spawn()
         require(node.process.wait(60) == 1 and "in use" in node.log.read_text(), "the application's error is lost")
+
+    # The application waits until its node is in a cluster.
+    settings = [f"cluster.seeds={free_address()}"]
+    outsider = Node(testbed, "outsider", settings, addresses=(f"127.0.0.1:{FIRST_PORT + 1}", free_address()))
+    outsider.spawn()
+    wait_until("it has started", lambda: "ready at" in outsider.log.read_text())
+    time.sleep(1)
+    require(not axum(outsider).ask("GET", "/").arrived and outsider.stop() == 0, "the application has begun too early")
 
     def is_quarantined() -> bool:
         if not node.runs():

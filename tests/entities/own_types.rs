@@ -103,7 +103,13 @@ macro_rules! change {
         match $choice % 9 {
             0 => format!("{:?}", $map.pop_first()),
             1 => format!("{:?}", $map.pop_last()),
-            2 => format!("{:?}", $map.retain(|_, count| *count != 3)),
+            2 => format!(
+                "{:?}",
+                $map.retain(|_, count| {
+                    *count += 1;
+                    *count != 4
+                })
+            ),
             3 => format!("{:?}", $map.get_mut(&$key).map(|mut count| *count += 2)),
             4 => format!("{:?}", ($map.first_key_value(), $map.last_key_value())),
             5 => format!("{:?}", Vec::from_iter($map.values().rev())),
@@ -168,6 +174,56 @@ impl TypedTally {
     fn get(&self, user: UserId) -> Option<u32> {
         self.counts.get(&user)
     }
+}
+
+#[derive(Serialize, Deserialize, Ordered)]
+struct BookId(String);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Holds(Map<(UserId, BookId), ()>);
+
+#[ringwork::entity("holds")]
+impl Holds {
+    fn hold(&mut self) {
+        self.0.insert((UserId("ann".to_owned()), BookId("emma".to_owned())), ());
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct SwappedHolds(Map<(BookId, UserId), ()>);
+
+#[ringwork::entity("holds")]
+impl SwappedHolds {
+    fn count(&self) -> u32 {
+        self.0.len() as u32
+    }
+}
+
+#[test]
+fn newtypes_that_have_swapped_places_in_a_tuple_are_refused() {
+    let mut holds = KeyTest::<Holds>::new("a");
+    holds.call().hold().unwrap();
+    assert!(is_refused(holds.deploy::<SwappedHolds>().call().count()));
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct ListedTally {
+    counts: Vec<(String, u32)>,
+}
+
+#[ringwork::entity("tallies")]
+impl ListedTally {
+    fn add(&mut self, key: String) {
+        self.counts.push((key, 1));
+    }
+}
+
+#[test]
+fn equal_keys_are_not_merged_silently() {
+    let mut tally = KeyTest::<ListedTally>::new("a");
+    (0..2).for_each(|_| tally.call().add("ann".to_owned()).unwrap());
+    let error = tally.deploy::<Tally>().call().change(4, String::new()).unwrap_err();
+    assert!(error.to_string().contains("twice"), "{error}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use ringwork::settings::Settings;
 use ringwork_client::{Remote, RemoteEntities, RemoteError};
 use ringwork_test_support::address::own_address;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -50,13 +51,24 @@ impl Purse {
         format!("{:?}", (context.key(), text, list, pair))
     }
 
+    #[route]
+    fn show(&self, value: serde_json::Value, timeout: Option<f64>) -> String {
+        format!("{value} {timeout:?}")
+    }
+
+    #[route]
+    async fn ponder(&self) -> u64 {
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        self.cents
+    }
+
     fn without_route(&self) {}
 }
 
 pub(crate) async fn serve_in(directory: &Path, modules: Modules) -> Served {
     let mut settings = Settings::default();
     settings.node.data_dir = directory.to_owned();
-    settings.cluster.ring_size = 4;
+    settings.cluster.ring_size = 8;
     settings.http.address = own_address();
     settings.cluster.address = own_address();
     serve(&settings, modules).await.unwrap()
@@ -107,6 +119,16 @@ async fn calls_have_the_types_and_the_replies_of_their_methods() {
         }
     }
 
+    for value in [json!(12), json!("12"), json!("{}"), json!(null)] {
+        assert_eq!(purses.at("a").show(value.clone(), Some(0.5)).await, Ok(format!("{value} Some(0.5)")));
+    }
+    assert!(matches!(purses.at("a").show(json!(1), Some(f64::NAN)).await, Err(RemoteError::Wrong(_))));
+    assert!(matches!(purses.at("a").show(json!("a".repeat(70_000)), None).await, Err(RemoteError::Wrong(_))));
+    assert!(matches!(purses.at("a").deposit(1).once(" a").await, Err(RemoteError::Wrong(_))));
+
+    // A slow method is not given up when further attempts begin.
+    assert_eq!(purses.at("ann").ponder().await, Ok(3));
+
     assert!(matches!(purses.at("ann").withdraw(13).await, Err(RemoteError::Rejected { status: 500, .. })));
     assert!(matches!(purses.at("ann").without_route().await, Err(RemoteError::Rejected { status: 404, .. })));
     assert!(matches!(purses.at("..").deposit(1).await, Err(RemoteError::Wrong(_))));
@@ -130,6 +152,13 @@ async fn a_lost_answer_is_unknown_and_its_repeat_takes_effect_once() {
     let unknown = purses_at(&[losing, dead]).at("ann").deposit(10).within(briefly).await;
     let Err(RemoteError::Unknown { idempotency_key, .. }) = unknown else { panic!("{unknown:?}") };
     assert_eq!(purses_at(&[node.address()]).at("ann").deposit(10).once(idempotency_key).await, Ok(10));
+
+    // This one accepts connections, and never reads them.
+    let hanging = std::net::TcpListener::bind(own_address()).unwrap();
+    for _ in 0..3 {
+        let purses = purses_at(&[hanging.local_addr().unwrap(), node.address()]);
+        assert_eq!(purses.at("ann").deposit(0).await, Ok(10));
+    }
 
     // Each new client begins at a random node.
     for count in 1..=20 {

@@ -10,7 +10,7 @@ use ringwork_server::command::client::{CliError, conclude};
 use ringwork_server::command::lifeline::{LIFELINE_FLAG, Lifeline};
 use ringwork_server::command::source::refuse_url;
 use ringwork_server::logging::{self, Log};
-use ringwork_server::modules::{Examples, Modules};
+use ringwork_server::modules::{Application, Examples, Modules};
 use ringwork_server::server::{self, Recovery, Served};
 use ringwork_server::settings::{Override, Settings, Sources, environment};
 use ringwork_store::engine::engine_log;
@@ -214,7 +214,7 @@ async fn serve(
     print_examples(settings, &served);
 
     let (stopping, is_stopping) = tokio::sync::watch::channel(false);
-    let mut application = application.map(|begin| begin(served.node(), served.address(), is_stopping));
+    let mut application = application.map(|begin| Box::pin(when_ready(begin, &served, is_stopping)));
     let mut ended = None;
     let mut starts_again = false;
     tokio::select! {
@@ -236,11 +236,12 @@ async fn serve(
     }
     tracing::info!(target: LOG_TARGET, "stopping: new work is refused, what is under way is finished");
     let stop_both = async {
-        // The requests of the program around the node still need that node.
         stopping.send_replace(true);
-        let timeout = settings.http.shutdown_timeout.duration();
         if let Some(application) = application.filter(|_| ended.is_none()) {
-            ended = tokio::time::timeout(timeout, application).await.ok();
+            // A node that drains fails its readiness probe, but still serves the application's last requests.
+            let timeout = settings.http.shutdown_timeout.duration();
+            let drained = served.node().core().modules.draining.drain(timeout);
+            ended = tokio::join!(tokio::time::timeout(timeout, application), drained).0.ok();
             if ended.is_none() {
                 tracing::warn!(target: LOG_TARGET, "the application has not ended within {timeout:?}");
             }
@@ -259,6 +260,23 @@ async fn serve(
     }
 
     if starts_again { Err(start_again(log)) } else { Ok(()) }
+}
+
+/// Runs the program around the node once that is ready, unless it has to stop before.
+fn when_ready(
+    begin: Application,
+    served: &Served,
+    mut is_stopping: tokio::sync::watch::Receiver<bool>,
+) -> impl Future<Output = Result<(), String>> + use<> {
+    let application = begin(served.node(), served.address(), is_stopping.clone());
+    let ready = served.until_ready();
+    async move {
+        tokio::select! {
+            biased;
+            _ = is_stopping.changed() => Ok(()),
+            () = ready => application.await,
+        }
+    }
 }
 
 /// Replaces this process with a new run of the same command, in which the node has another identity. It keeps its

@@ -2,18 +2,19 @@
 
 use crate::error::RemoteError;
 use crate::events::RemoteFollower;
-use crate::nodes::{self, DEFAULT_WITHIN, FIRST_ATTEMPT_WITHIN, Failure, Miss, Remote, wrong};
+use crate::nodes::{self, DEFAULT_WITHIN, Failure, Miss, Remote, wrong};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, StatusCode, Url};
+use ringwork_entity::generated::internal::has_non_finite_number;
 use ringwork_entity::generated::{Entity, Message, Target};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-const TIMEOUT: &str = "timeout";
+/// The HTTP library takes no longer one.
+const URL_BYTES_MAX: usize = 65_534;
 
 /// The entities of one type in a cluster, as in `accounts.at("ann").withdraw(500).await`.
 pub struct RemoteEntities<E> {
@@ -53,27 +54,11 @@ pub struct RemoteKey {
     key: String,
 }
 
-enum Arguments {
-    /// The JSON of a write.
-    Body(Vec<u8>),
-    /// The parameters of a read.
-    Query(Vec<(String, String)>),
-}
-
-impl Arguments {
-    fn of<M: Message>(message: &M) -> serde_json::Result<Self> {
-        if M::WRITES {
-            return serde_json::to_vec(message).map(Self::Body);
-        }
-
-        let fields: serde_json::Map<String, Value> = serde_json::from_value(serde_json::to_value(message)?)?;
-        let parameters = fields.into_iter().filter_map(|(name, value)| match value {
-            Value::Null => None,
-            Value::String(text) => Some((name, text)),
-            other => Some((name, other.to_string())),
-        });
-        Ok(Self::Query(parameters.collect()))
+fn json_of(message: &impl Message) -> Result<String, RemoteError> {
+    if has_non_finite_number(message) {
+        return Err(wrong("an argument is infinite or NaN, which JSON cannot carry"));
     }
+    serde_json::to_string(message).map_err(|error| wrong(format!("the arguments are no JSON: {error}")))
 }
 
 /// A call without the type of its reply.
@@ -81,58 +66,58 @@ struct Prepared {
     to: RemoteKey,
     entity: &'static str,
     method: &'static str,
-    arguments: Arguments,
+    /// A JSON object.
+    arguments: String,
+    has_arguments: bool,
+    writes: bool,
     returns_result: bool,
-    /// A read with an argument of that name cannot tell a node its deadline.
-    has_own_timeout: bool,
 }
 
 impl Target for RemoteKey {
     type Output<R> = RemoteCall<R>;
 
     fn take<M: Message>(self, message: M) -> RemoteCall<M::Reply> {
-        let arguments =
-            Arguments::of(&message).map_err(|error| wrong(format!("the arguments are no JSON: {error}")));
-        let prepared = nodes::check_key(&self.key).and(arguments).map(|arguments| Prepared {
+        let prepared = nodes::check_key(&self.key).and(json_of(&message)).map(|arguments| Prepared {
             to: self,
             entity: M::Entity::NAME,
             method: M::NAME,
             arguments,
+            has_arguments: M::ARGUMENT_NAMES.is_none_or(|names| !names.is_empty()),
+            writes: M::WRITES,
             returns_result: M::returns_result(),
-            has_own_timeout: !M::WRITES && M::ARGUMENT_NAMES.is_some_and(|names| names.contains(&TIMEOUT)),
         });
         RemoteCall { prepared, idempotency_key: None, within: DEFAULT_WITHIN, replying: None }
     }
 }
 
 impl Prepared {
-    fn request(&self, node: &Url, idempotency_key: &str, within: Duration) -> RequestBuilder {
+    fn request(&self, node: &Url, idempotency_key: &str, within: Duration) -> Result<RequestBuilder, Miss> {
         let mut url = nodes::route(node, [self.entity, &self.to.key, self.method]);
-        // The node's own deadline is enough for most calls, and a request without a query takes its fast path.
-        if within > FIRST_ATTEMPT_WITHIN && !self.has_own_timeout {
-            url.query_pairs_mut().append_pair(TIMEOUT, &within.as_millis().to_string());
-        }
+        url.query_pairs_mut().append_pair("timeout", &within.as_millis().max(1).to_string());
 
         let client = &self.to.remote.client;
-        match &self.arguments {
-            Arguments::Body(json) => {
-                let request = client.post(url).header(CONTENT_TYPE, "application/json");
-                request.header("idempotency-key", idempotency_key).body(json.clone())
-            }
-            Arguments::Query(parameters) => {
-                if !parameters.is_empty() {
-                    url.query_pairs_mut().extend_pairs(parameters);
-                }
-                client.get(url)
-            }
+        if self.writes {
+            let request = client.post(url).header(CONTENT_TYPE, "application/json");
+            return Ok(request.header("idempotency-key", idempotency_key).body(self.arguments.clone()));
         }
+
+        if self.has_arguments {
+            url.query_pairs_mut().append_pair("$json", &self.arguments);
+        }
+        if url.as_str().len() > URL_BYTES_MAX {
+            let why =
+                format!("the arguments of a read are in its URL, which has up to {URL_BYTES_MAX} bytes");
+            return Err(Miss::Final(wrong(why)));
+        }
+        Ok(client.get(url))
     }
 
     /// Returns the JSON of the method's reply, with the `Ok` or `Err` that its route leaves out.
-    async fn attempt(&self, request: RequestBuilder) -> Result<Vec<u8>, Miss> {
-        let response = request.send().await?;
+    async fn attempt(&self, request: Result<RequestBuilder, Miss>) -> Result<Vec<u8>, Miss> {
+        let response = request?.send().await?;
         let status = response.status();
         if status == StatusCode::OK {
+            nodes::require_type(&response, "application/json")?;
             let json = nodes::body_of(response).await?;
             return Ok(if self.returns_result { [b"{\"Ok\":", &json[..], b"}"].concat() } else { json });
         }
@@ -151,6 +136,10 @@ impl Prepared {
         within: Duration,
     ) -> Result<R, RemoteError> {
         let idempotency_key = given.map_or_else(new_idempotency_key, Ok)?;
+        if idempotency_key.trim() != idempotency_key {
+            return Err(wrong("HTTP would drop the spaces around this idempotency key"));
+        }
+
         let attempt = |node: Url, within| self.attempt(self.request(&node, &idempotency_key, within));
         let answered = self.to.remote.repeat(within, attempt).await;
 
@@ -160,14 +149,10 @@ impl Prepared {
                 may_have_run: true,
             })
         });
-        reply.map_err(|Failure { error, may_have_run }| match (error, &self.arguments) {
-            (RemoteError::Refused(why), Arguments::Body(_)) if may_have_run => {
-                RemoteError::Unknown { idempotency_key, why }
-            }
-            (error, Arguments::Body(_)) if may_have_run => {
-                RemoteError::Unknown { idempotency_key, why: error.to_string() }
-            }
-            (error, _) => error,
+        reply.map_err(|Failure { error, may_have_run }| match error {
+            error if !(may_have_run && self.writes) => error,
+            RemoteError::Refused(why) => RemoteError::Unknown { idempotency_key, why },
+            error => RemoteError::Unknown { idempotency_key, why: error.to_string() },
         })
     }
 }

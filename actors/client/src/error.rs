@@ -4,8 +4,8 @@
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RemoteError {
-    /// No node has taken the call before its deadline: call again later. The text is the last cause.
-    #[error("no node has taken the call: {0}")]
+    /// No node has taken the write, or answered the read, before its deadline: call again later.
+    #[error("no node has replied, and nothing has changed: {0}")]
     Refused(String),
     /// The call may have taken effect, or may still do so.
     #[error("the call may have taken effect: {why}")]

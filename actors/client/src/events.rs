@@ -6,6 +6,7 @@ use reqwest::{Response, StatusCode, Url};
 use ringwork_entity::entities::Event;
 use ringwork_entity::generated::internal::event;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A node sends a comment every 15 seconds, so a stream that is silent for this long is dead.
 const SILENT_FOR_MAX: Duration = Duration::from_secs(35);
@@ -45,6 +46,8 @@ struct Stream {
     response: Response,
     /// What has arrived of the next blocks.
     unread: Vec<u8>,
+    /// It is kept here, because callers may drop the future that waits, as in a `select!`.
+    heard_at: Instant,
 }
 
 impl Stream {
@@ -58,7 +61,9 @@ impl Stream {
             return Err(Miss::of(status.as_u16(), nodes::problem_of(response).await?));
         }
 
-        let mut stream = Self { response, unread: Vec::new() };
+        nodes::require_type(&response, "text/event-stream")?;
+
+        let mut stream = Self { response, unread: Vec::new(), heard_at: nodes::now() };
         let mut why = "the stream has ended".to_owned();
         while let Some(block) = stream.next().await? {
             match block {
@@ -84,6 +89,7 @@ impl Stream {
 
             let Some(chunk) = self.response.chunk().await? else { return Ok(None) };
             self.unread.extend_from_slice(&chunk);
+            self.heard_at = nodes::now();
         }
     }
 }
@@ -131,12 +137,14 @@ impl RemoteFollower {
     pub async fn next(&mut self) -> Result<Event, RemoteError> {
         loop {
             let Some(stream) = &mut self.stream else {
+                // The last node may hang, or be cut off from the others and still accept a stream.
                 tokio::time::sleep(RECONNECT_AFTER).await;
+                self.remote.prefer_next_node();
                 self.connect().await?;
                 continue;
             };
 
-            match tokio::time::timeout(SILENT_FOR_MAX, stream.next()).await {
+            match tokio::time::timeout_at(stream.heard_at + SILENT_FOR_MAX, stream.next()).await {
                 Ok(Ok(Some(Block { kind, id: Some(id), data, .. }))) => {
                     self.last_id = Some(id);
                     if kind == "behind" {
@@ -145,11 +153,7 @@ impl RemoteFollower {
                     return Ok(event(id, data.join("\n")));
                 }
                 Ok(Ok(Some(_))) => {}
-                // The node may be cut off from the others, and still accept a stream.
-                _ => {
-                    self.stream = None;
-                    self.remote.prefer_next_node();
-                }
+                _ => self.stream = None,
             }
         }
     }

@@ -1,6 +1,8 @@
 //! The nodes of a cluster, and how a request is repeated at them until one answers.
 
 use crate::error::RemoteError;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, Response, Url};
 use ringwork_net::certificates;
@@ -10,17 +12,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// It is long enough for the election of a new leader, and for the restart of a single node.
 pub(crate) const DEFAULT_WITHIN: Duration = Duration::from_secs(30);
 /// A node keeps an idempotency key for twice as long.
 const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
 
-/// The time for an attempt doubles whenever one takes too long, because the method itself may be slow.
-pub(crate) const FIRST_ATTEMPT_WITHIN: Duration = Duration::from_secs(3);
-const ATTEMPT_WITHIN_MAX: Duration = Duration::from_secs(90);
-/// It is shorter than an attempt, so a request that was never sent is known as such.
+/// A node may hang, or the method may be slow. So after this time the next node is asked as well, and the earlier attempt
+/// goes on. The time doubles with each such hedged attempt.
+const HEDGE_AFTER: Duration = Duration::from_secs(3);
+/// Behind the one address of a load balancer, a further attempt can reach another node.
+const CONCURRENT_ATTEMPTS_MIN: usize = 3;
+/// The longest deadline that a node takes.
+const NODE_WITHIN_MAX: Duration = Duration::from_secs(90);
+/// A node's deadline is so much earlier than the client's, so that its refusal still arrives.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// The backoff after each round in which all nodes have failed.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -35,7 +42,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub struct Remote {
     pub(crate) client: Client,
     urls: Arc<[Url]>,
-    /// The position of the node that is asked first. It moves on when that node fails.
+    /// The position of the node that is asked first. It is the one that has last answered.
     preferred: Arc<AtomicUsize>,
 }
 
@@ -146,6 +153,8 @@ pub(crate) struct Problem {
 pub(crate) enum Miss {
     /// The node has done nothing, and another attempt may succeed.
     Refused(String),
+    /// The request was not sent.
+    Unreached(String),
     /// The node may have carried the request out.
     Unknown(String),
     /// The node has done nothing. During a deploy, another one may know the route or the argument.
@@ -161,7 +170,7 @@ impl From<reqwest::Error> for Miss {
         let why = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
         match () {
             () if error.is_builder() => Self::Final(RemoteError::Wrong(why)),
-            () if error.is_connect() => Self::Refused(why),
+            () if error.is_connect() => Self::Unreached(why),
             () => Self::Unknown(why),
         }
     }
@@ -190,6 +199,14 @@ pub(crate) async fn body_of(mut response: Response) -> Result<Vec<u8>, Miss> {
     Ok(body)
 }
 
+/// Tells a node's success from that of another server at its address.
+pub(crate) fn require_type(response: &Response, media_type: &str) -> Result<(), Miss> {
+    let found = response.headers().get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+    let unexpected =
+        || Miss::Unknown(format!("something other than a node has answered without {media_type}"));
+    found.starts_with(media_type.as_bytes()).then_some(()).ok_or_else(unexpected)
+}
+
 /// Reads an answer that is no success.
 pub(crate) async fn problem_of(response: Response) -> Result<Problem, Miss> {
     let status = response.status();
@@ -202,7 +219,7 @@ pub(crate) async fn problem_of(response: Response) -> Result<Problem, Miss> {
         match status.as_u16() {
             // A proxy cannot know what the node has done.
             408 | 429 | 500.. => Miss::Unknown(detail),
-            status => Miss::Final(RemoteError::Rejected { status, code: String::new(), detail }),
+            status => Miss::Lacking(RemoteError::Rejected { status, code: String::new(), detail }),
         }
     })
 }
@@ -215,7 +232,7 @@ pub(crate) struct Failure {
 }
 
 #[allow(clippy::disallowed_methods)] // a client has no node whose clock it could ask
-fn now() -> Instant {
+pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
@@ -230,7 +247,7 @@ impl Remote {
         self.preferred.store((self.preferred.load(Relaxed) + 1) % self.urls.len(), Relaxed);
     }
 
-    /// Makes attempts at one node after the other. Each gets the node's URL and its own time limit.
+    /// Makes attempts at one node after the other. Each gets the node's URL, and the deadline for that node.
     pub(crate) async fn repeat<T, F: Future<Output = Result<T, Miss>>>(
         &self,
         within: Duration,
@@ -243,48 +260,97 @@ impl Remote {
         }
 
         let deadline = now() + within;
+        let margin = ANSWER_WITHIN.min(within / 8);
+        let nodes = self.urls.len();
         let first = self.preferred.load(Relaxed);
-        let mut attempt_within = FIRST_ATTEMPT_WITHIN;
+        let mut hedge_after = HEDGE_AFTER.min(within / 4);
         let mut pause = PAUSE_MIN;
-        let mut may_have_run = false;
-        let mut lacking = None;
 
-        let mut number = 0;
+        let mut running = FuturesUnordered::new();
+        let mut misses = Misses::default();
+        let mut begun = 0;
+        let mut next_at = now();
         loop {
-            let position = (first + number) % self.urls.len();
-            let url = &self.urls[position];
-            let limit = attempt_within.min(deadline.saturating_duration_since(now()));
-            let result = timeout(limit, attempt(url.clone(), attempt_within)).await.unwrap_or_else(|_| {
-                attempt_within = ATTEMPT_WITHIN_MAX.min(2 * attempt_within);
-                Err(Miss::Unknown(format!("no answer within {limit:?}")))
-            });
-
-            may_have_run |= matches!(result, Err(Miss::Unknown(_)));
-            let error = match result {
-                Ok(reply) => return Ok(reply),
-                Err(Miss::Final(error)) => return Err(Failure { error, may_have_run }),
-                Err(Miss::Lacking(error)) => lacking.insert(error).clone(),
-                Err(Miss::Refused(why) | Miss::Unknown(why)) => RemoteError::Refused(format!("{url}: {why}")),
-            };
-
-            number += 1;
-            let _ =
-                self.preferred.compare_exchange(position, (position + 1) % self.urls.len(), Relaxed, Relaxed);
-            let has_asked_all = number.is_multiple_of(self.urls.len());
-            if let Some(error) = lacking.take_if(|_| has_asked_all && !may_have_run) {
-                return Err(Failure { error, may_have_run });
-            }
-
             // An attempt without enough time would turn a refusal into an unknown outcome.
-            let waits = if has_asked_all { jittered(pause) } else { Duration::ZERO };
-            if now() + waits + PAUSE_MAX.min(within / 4) >= deadline {
-                return Err(Failure { error, may_have_run });
-            }
-            if has_asked_all {
-                sleep(waits).await;
-                pause = PAUSE_MAX.min(2 * pause);
+            let may_begin =
+                begun == 0 || !misses.is_final(nodes) && next_at.max(now()) + 2 * margin < deadline;
+            let has_room = running.len() < nodes.max(CONCURRENT_ATTEMPTS_MIN);
+
+            tokio::select! {
+                biased;
+                Some((position, result)) = running.next() => {
+                    let miss = match result {
+                        Ok(reply) => {
+                            self.preferred.store(position, Relaxed);
+                            return Ok(reply);
+                        }
+                        Err(miss) => miss,
+                    };
+                    misses.add(&self.urls[position], miss);
+
+                    next_at = now();
+                    if begun % nodes == 0 {
+                        next_at += jittered(pause);
+                        pause = PAUSE_MAX.min(2 * pause);
+                    }
+                }
+                () = sleep_until(next_at), if may_begin && has_room => {
+                    let position = (first + begun) % nodes;
+                    let left = NODE_WITHIN_MAX.min(deadline.saturating_duration_since(now() + margin));
+                    let answer = timeout(left + margin, attempt(self.urls[position].clone(), left));
+                    let silent = move |_| Err(Miss::Unknown(format!("no answer within {:.1?}", left + margin)));
+
+                    if !running.is_empty() {
+                        hedge_after = NODE_WITHIN_MAX.min(2 * hedge_after);
+                    }
+                    running.push(answer.map(move |answer| (position, answer.unwrap_or_else(silent))));
+                    begun += 1;
+                    next_at = now() + hedge_after;
+                }
+                else => return Err(misses.into_failure()),
             }
         }
+    }
+}
+
+/// What the failed attempts of one call have said.
+#[derive(Default)]
+struct Misses {
+    may_have_run: bool,
+    /// The error that ends the call, or else the last one that another node might not give.
+    rejection: Option<RemoteError>,
+    has_final: bool,
+    lacking: usize,
+    /// The last cause that a node has given, which says more than that another one cannot be reached.
+    refusal: Option<String>,
+    last_cause: String,
+}
+
+impl Misses {
+    fn add(&mut self, node: &Url, miss: Miss) {
+        self.may_have_run |= matches!(miss, Miss::Unknown(_));
+        match miss {
+            Miss::Refused(why) => self.refusal = Some(format!("{node}: {why}")),
+            Miss::Unreached(why) | Miss::Unknown(why) => self.last_cause = format!("{node}: {why}"),
+            Miss::Lacking(error) if !self.has_final => {
+                self.lacking += 1;
+                self.rejection = Some(error);
+            }
+            Miss::Lacking(_) => {}
+            Miss::Final(error) => {
+                self.has_final = true;
+                self.rejection = Some(error);
+            }
+        }
+    }
+
+    fn is_final(&self, nodes: usize) -> bool {
+        self.has_final || self.lacking >= nodes
+    }
+
+    fn into_failure(self) -> Failure {
+        let refusal = RemoteError::Refused(self.refusal.unwrap_or(self.last_cause));
+        Failure { error: self.rejection.unwrap_or(refusal), may_have_run: self.may_have_run }
     }
 }
 

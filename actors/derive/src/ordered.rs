@@ -6,13 +6,13 @@ use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::{Attribute, Data, DataEnum, DeriveInput, Error, Expr, Fields, Ident, Lit, LitStr, UnOp, Variant};
 
-/// The name under which a field or a variant is known to stored keys.
+/// The name under which a type, a field or a variant is known to stored keys.
 fn stored_name(ident: &Ident, attributes: &[Attribute]) -> Result<String, Error> {
     let mut name = ident.unraw().to_string();
     for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("ordered")) {
         attribute.parse_nested_meta(|meta| {
             if !meta.path.is_ident("formerly") {
-                return Err(meta.error("write `#[ordered(formerly = \"OldName\")]`"));
+                return Err(meta.error("write `#[ordered(formerly = \"FirstName\")]`"));
             }
             name = meta.value()?.parse::<LitStr>()?.value();
             Ok(())
@@ -21,10 +21,10 @@ fn stored_name(ident: &Ident, attributes: &[Attribute]) -> Result<String, Error>
     Ok(name)
 }
 
-/// Refuses the attribute where it would have no effect.
+/// Refuses the attribute on a field without a name, where it would have no effect.
 fn refuse_attribute(attributes: &[Attribute]) -> Result<(), Error> {
     match attributes.iter().find(|attribute| attribute.path().is_ident("ordered")) {
-        Some(found) => Err(Error::new(found.span(), "this name is not stored, so remove the attribute")),
+        Some(found) => Err(Error::new(found.span(), "this field has no name; put the attribute on its type")),
         None => Ok(()),
     }
 }
@@ -110,7 +110,7 @@ fn of_enum(data: &DataEnum, derived: &TokenStream) -> Result<[TokenStream; 3], E
 }
 
 pub(crate) fn expand(input: &DeriveInput, core: &TokenStream) -> Result<TokenStream, Error> {
-    refuse_attribute(&input.attrs)?;
+    let name = stored_name(&input.ident, &input.attrs)?;
     let derived = quote!(#core::module::item::derived);
 
     let [shape, put, take] = match &input.data {
@@ -138,7 +138,7 @@ pub(crate) fn expand(input: &DeriveInput, core: &TokenStream) -> Result<TokenStr
         #[automatically_derived]
         #[allow(unused_variables)]
         impl #parameters #derived::Ordered for #ident #arguments #conditions {
-            const SHAPE: #derived::Shape = #shape;
+            const SHAPE: #derived::Shape = #derived::Shape::Derived(#name, &#shape);
 
             fn put(&self, out: &mut ::std::vec::Vec<u8>) {
                 #put

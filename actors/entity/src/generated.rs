@@ -30,6 +30,7 @@ pub mod internal {
     pub use crate::call::method::apply;
     pub use crate::call::method::{Allow, Guarding, TellPresence};
     pub use crate::call::query::{IndexQuery, Indexed, query};
+    pub use crate::call::state::has_non_finite_number;
     pub use crate::error::EntityError;
     pub use crate::service::catalog::OpenEntity;
     pub use crate::service::routes::Registered;

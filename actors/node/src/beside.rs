@@ -1,5 +1,6 @@
 //! Runs a node beside an application that has its own `main`, runtime and server.
 
+use futures_util::FutureExt;
 use ringwork_cluster::actor::{ActorModule, OfActor};
 use ringwork_core::module::item_module::{ItemModule, OfItems};
 use ringwork_core::module::vnode::Vnode;
@@ -9,12 +10,16 @@ use std::error::Error;
 use std::fmt;
 use std::io::Write;
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// The thread takes the place of a main thread, so it gets the stack that Linux gives that.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
+/// An application that blocks its task for so long after the node has ended would keep the process alive.
+const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The node in this process, for the application of [`run_beside`]. Clones are cheap, and work on any thread.
 #[derive(Clone)]
@@ -88,19 +93,22 @@ impl RunningNode {
 /// on the node's own thread. Return the result from `main`.
 ///
 /// `application` runs on the caller's runtime once the node is ready, and not at all for a command such as `status`.
-/// When it returns, the node stops gracefully. Its error is printed, and makes the exit code 1.
+/// When it returns, the node stops gracefully. Its error or its panic is printed, and makes the exit code 1.
 pub async fn run_beside(
     modules: impl FnOnce() -> Modules + Send + 'static,
     application: impl AsyncFnOnce(RunningNode) -> Result<(), Box<dyn Error>>,
 ) -> ExitCode {
     let (tell_ready, ready) = oneshot::channel();
     let (tell_ended, ended) = oneshot::channel();
-    let exited = spawn_node(Box::new(modules), tell_ready, ended);
+    let (_until_returned, returned) = mpsc::channel();
+    let exited = spawn_node(Box::new(modules), tell_ready, ended, returned);
 
     let run_application = async {
         if let Ok(node) = ready.await {
-            let result = application(node).await.map_err(|error| error.to_string());
-            let _ = tell_ended.send(result);
+            let _ = tell_ended.send(match AssertUnwindSafe(application(node)).catch_unwind().await {
+                Ok(result) => result.map_err(|error| with_causes(&*error)),
+                Err(_) => Err("the application has panicked".to_owned()),
+            });
         }
         std::future::pending().await
     };
@@ -111,24 +119,41 @@ pub async fn run_beside(
     }
 }
 
+fn with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(Some(error), |cause| (*cause).source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}
+
 /// It is not generic, or each program would compile it. Returns what receives the exit code.
 fn spawn_node(
     modules: Box<dyn FnOnce() -> Modules + Send>,
     tell_ready: oneshot::Sender<RunningNode>,
     ended: oneshot::Receiver<Result<(), String>>,
+    returned: mpsc::Receiver<()>,
 ) -> oneshot::Receiver<ExitCode> {
     let (tell_exited, exited) = oneshot::channel();
     let run = move || {
         let application: Application = Box::new(|node, address, is_stopping| {
             let (core, services) = (node.core().clone(), node.service_finder());
-            let _ = tell_ready.send(RunningNode { core, services, address, is_stopping });
-            // Without a result, the caller has dropped the future of `run_beside`.
-            Box::pin(async { ended.await.unwrap_or(Ok(())) })
+            Box::pin(async move {
+                let _ = tell_ready.send(RunningNode { core, services, address, is_stopping });
+                // Without a result, the caller has dropped the future of `run_beside`.
+                ended.await.unwrap_or(Ok(()))
+            })
         });
 
         let mut modules = modules();
         modules.replace_application(Some(application));
         let _ = tell_exited.send(ringwork_cli::program::run(modules));
+
+        // The node has taken over the signals, so nothing but SIGKILL would end this process.
+        if returned.recv_timeout(RETURNS_WITHIN) == Err(mpsc::RecvTimeoutError::Timeout) {
+            let _ = writeln!(
+                std::io::stderr(),
+                "error: the node has ended, but the application blocks its thread"
+            );
+            std::process::exit(1);
+        }
     };
 
     #[allow(clippy::disallowed_methods)] // no node exists yet that could start it

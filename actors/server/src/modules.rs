@@ -291,7 +291,8 @@ pub struct Modules {
     application: Option<Application>,
 }
 
-/// Begins the program around a node. It gets the node's HTTP address, and a flag that is raised when it has to end.
+/// Makes the future that runs the program around a node. It gets the node's HTTP address, and a flag that is raised
+/// when it has to end.
 #[doc(hidden)]
 pub type Application =
     Box<dyn FnOnce(&Node, SocketAddr, tokio::sync::watch::Receiver<bool>) -> Later<Result<(), String>>>;

@@ -492,6 +492,17 @@ impl Served {
         self.state.security.is_required()
     }
 
+    /// Completes when the node serves requests. One that joins a cluster has to wait for that.
+    #[doc(hidden)]
+    pub fn until_ready(&self) -> impl Future<Output = ()> + use<> {
+        let state = self.state.clone();
+        async move {
+            while !state.is_ready() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+
     /// The node behind HTTP.
     pub fn node(&self) -> &Node {
         &self.node

@@ -135,6 +135,14 @@ pub(crate) fn shown(stored: &[u8]) -> serde_json::Value {
     value::read_for_display(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::json_of)
 }
 
+/// Whether a value has a number that JSON would write as `null`.
+pub fn has_non_finite_number(value: &impl Serialize) -> bool {
+    named(value)
+        .ok()
+        .and_then(|encoded| tree::parse(&encoded))
+        .is_some_and(|it| tree::has_non_finite_number(&it))
+}
+
 /// Arguments as their digests have had them since the first release with entities.
 pub(crate) fn for_digest(arguments: &[u8]) -> serde_json::Value {
     let tree = tree::parse(arguments).filter(|_| arguments.starts_with(NAMED_PREFIX));

@@ -33,6 +33,8 @@ use std::future::{Ready, ready};
 use std::time::Duration;
 
 const TIMEOUT: &str = "timeout";
+/// The parameter of a read that has all arguments as one JSON object. No argument can have this name.
+const AS_JSON: &str = "$json";
 const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
 
 pub(crate) type Schema = fn(&mut SchemaGenerator) -> Value;
@@ -243,7 +245,11 @@ fn query(
     request: &HttpRequest,
     names: &[&'static str],
 ) -> Result<(Query, Duration), Problem> {
-    let query = Query::parse_with_lists(request, &[TIMEOUT], names)?;
+    let own: &[&str] = if names.is_empty() { &[TIMEOUT] } else { &[TIMEOUT, AS_JSON] };
+    let query = Query::parse_with_lists(request, own, names)?;
+
+    // The arguments are elsewhere then, so `timeout` is the deadline.
+    let names = if query.get(AS_JSON).is_some() { &[] } else { names };
     let ms = if names.contains(&TIMEOUT) { None } else { query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)? };
     Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
 }
@@ -286,8 +292,30 @@ pub(super) fn refuse_unknown_arguments<'a>(
     }
 }
 
+/// Checks the names in the parameter [`AS_JSON`], and that no argument is given beside it.
+fn check_json_parameter(json: &str, query: &Query, names: &[&str]) -> Result<(), Problem> {
+    if let Some(name) = names.iter().find(|name| **name != TIMEOUT && query.get(name).is_some()) {
+        return Err(Problem::bad_request("doubled-parameter", format!("give {name} within {AS_JSON}")));
+    }
+    let given: BTreeMap<String, IgnoredAny> = serde_json::from_str(json).map_err(wrong_json_parameter)?;
+    refuse_unknown_arguments(given.keys(), names)
+}
+
+fn wrong_json_parameter(error: serde_json::Error) -> Problem {
+    Problem::bad_request(
+        "bad-parameter",
+        format!("{AS_JSON} is no object with the arguments: {}", quoted(&error.to_string())),
+    )
+}
+
 /// The same for the arguments in a query.
 fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<Vec<u8>, Problem> {
+    if let Some(json) = query.get(AS_JSON) {
+        check_json_parameter(json, query, M::ARGUMENTS)?;
+        let message: M = serde_json::from_str(json).map_err(wrong_json_parameter)?;
+        return Ok(arguments_as_written(&message, json.as_bytes())?);
+    }
+
     let with_forms = |forms: &[(&str, Form, bool)]| {
         let (message, json) = arguments_in_query::<M>(query, forms, |given| {
             serde_path_to_error::deserialize(given)

@@ -68,7 +68,9 @@ impl Repeat {
         match (self, wanted) {
             (Self::Interval(stored), Self::Interval(wanted)) => stored.continues(*wanted, first_ms, now_ms),
             (Self::Calendar(stored), Self::Calendar(wanted)) => {
-                stored.pattern == wanted.pattern && stored.zone == wanted.zone
+                // A leader whose clock was ahead may have fired the wanted beat. A later one comes from a wrong clock.
+                let is_near = || wanted.pass(0).is_ok_and(|(_, after)| stored.due_ms <= after.due_ms);
+                stored.pattern == wanted.pattern && stored.zone == wanted.zone && is_near()
             }
             _ => false,
         }
@@ -162,6 +164,23 @@ impl Wire for Queued {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(feature = "calendar")]
+    #[test]
+    fn a_calendar_timer_that_is_far_ahead_is_set_again() {
+        let at_hour = |hour: u64| {
+            let (pattern, zone) = ("0 * * * *".to_owned(), "UTC".to_owned());
+            Repeat::Calendar(Box::new(CalendarBeat { due_ms: hour * 3_600_000, pattern, zone }))
+        };
+        assert_eq!(
+            [1, 5, 6, 7].map(|stored| at_hour(stored).continues(&at_hour(5), 0, 0)),
+            [true, true, true, false]
+        );
+        assert_eq!(
+            at_hour(1).pass(20_000 * 3_600_000).map(|(beats, next)| (beats, next.due_ms())),
+            Ok((10_001, 20_001 * 3_600_000))
+        );
+    }
 
     #[test]
     fn beats_keep_their_grid() {

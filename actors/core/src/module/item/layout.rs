@@ -40,8 +40,16 @@ impl Layout {
             Shape::Plain(name, skip) => plain_type(name(), skip),
             Shape::Library(name, _) => name.to_owned(),
             Shape::Option(_) => "Option".to_owned(),
-            Shape::Tuple([only]) => return Self::of_shape(only),
-            Shape::Tuple(fields) => format!("tuple-{}", fields.len()),
+            Shape::Derived(_, only) | Shape::Tuple([only]) => return Self::of_shape(only),
+            Shape::Tuple(fields) => {
+                // A name that is there twice would seem to have moved.
+                let names = Vec::from_iter(fields.iter().map(Shape::derived_name));
+                let word = |(number, name): (usize, &Option<&str>)| match name {
+                    Some(name) if !names[..number].contains(&Some(name)) => format!(" {name}"),
+                    _ => format!(" {number}"),
+                };
+                format!("tuple-{}{}", fields.len(), String::from_iter(names.iter().enumerate().map(word)))
+            }
             Shape::Struct(fields) => with_names(&format!("struct-{}", fields.len()), fields),
             Shape::Enum(variants) => with_names("enum", variants),
         };
@@ -214,6 +222,10 @@ mod tests {
         assert!(conflicts::<Deep<u64>, Deep<i64>>());
     }
 
+    fn conflicts_in_order<Old: Ordered, New: Ordered>() -> bool {
+        conflict(&Layout::ordered::<Old>().text(), &Layout::ordered::<New>().text()).is_some()
+    }
+
     #[test]
     fn a_derived_order_can_gain_variants_at_its_end_only() {
         #[derive(Ordered)]
@@ -238,6 +250,8 @@ mod tests {
         let old = Layout::ordered::<(Old, String)>().text();
         assert_eq!(conflict(&old, &Layout::ordered::<(Longer, Name)>().text()), None);
         assert!(conflict(&old, &Layout::ordered::<(Swapped, String)>().text()).is_some());
+        assert!(conflicts_in_order::<(Name, String), (String, Name)>());
+        assert!(!conflicts_in_order::<(Name, Name), (Name, Name)>());
         assert_eq!(ordered_type::<Option<Name>>(), "Option,String");
     }
 

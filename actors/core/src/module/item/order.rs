@@ -18,8 +18,8 @@ pub use ringwork_derive::Ordered;
 /// own structs and enums.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` has no encoding that sorts as its values do: if it is your own type, add `#[derive(Ordered)]`",
-    note = "numbers, `bool`, `String`, `Vec<u8>`, `Uuid`, times, and options and tuples of them have one",
-    note = "dates and `Decimal` need the feature `chrono`, `time` or `decimal` of ringwork; use `String` for `&str`"
+    note = "numbers, `bool`, `char`, `String`, `Vec<u8>`, `Uuid`, times, and options and tuples of them have one",
+    note = "dates, `DateTime<Utc>` and `Decimal` need the feature `chrono`, `time` or `decimal` of ringwork"
 )]
 pub trait Ordered: Sized {
     /// How the encoding is put together.

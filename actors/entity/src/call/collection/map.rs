@@ -13,6 +13,7 @@ use ringwork_core::internal::layout::has_own_order;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::module::store::{Direction, Flow};
+use ringwork_http::front::problem::quoted;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::any::TypeId;
@@ -197,14 +198,17 @@ impl<K: Ordered, V: Value> Map<K, V> {
         Some(entry)
     }
 
-    /// Removes the entries for which `keeps` returns false. It reads all of them, so the limits of a call apply.
-    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &V) -> bool) {
+    /// Removes the entries for which `keeps` returns false, and stores its changes to the others. It reads all of them,
+    /// so the limits of a call apply.
+    pub fn retain(&mut self, mut keeps: impl FnMut(&K, &mut V) -> bool) {
         let mut rows = self.0.range(KeyRange::all());
-        let unwanted = std::iter::from_fn(|| rows.next_in(Direction::Ascending))
-            .filter(|(key, value)| !keeps(&self.decode_key(key), &self.0.decode(key, value)));
-
-        for (key, before) in Vec::from_iter(unwanted) {
-            self.0.put(key, Some(&before), None);
+        for (key, stored) in Vec::from_iter(std::iter::from_fn(|| rows.next_in(Direction::Ascending))) {
+            let (mut value, before) = self.0.begin_change(&key, &stored);
+            if keeps(&self.decode_key(&key), &mut value) {
+                self.0.end_change(key, &stored, &before, &value);
+            } else {
+                self.0.put(key, Some(&stored), None);
+            }
         }
     }
 
@@ -342,6 +346,21 @@ impl<K, V> Collection for Map<K, V> {
 
 struct HandleOrEntries<K, V>(Map<K, V>);
 
+impl<K: Ordered + Value, V: Value> HandleOrEntries<K, V> {
+    /// Two keys that are written differently can be equal, as 1.5 and 1.50 are. One of the values would be lost.
+    fn add<E: Error>(&mut self, key: K, value: V) -> Result<(), E> {
+        self.0.0.was_in_state = true;
+        match self.0.replace(storable(&key).into(), value) {
+            None => Ok(()),
+            Some(_) => Err(E::custom(format!("a map has the key {} twice", quoted(&shown(&key))))),
+        }
+    }
+}
+
+fn shown(key: &impl Serialize) -> String {
+    serde_json::to_string(key).unwrap_or_default()
+}
+
 impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
     type Value = Map<K, V>;
 
@@ -355,8 +374,9 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
             let why = match K::SHAPE.has_names() {
                 false => "the stored keys of a map have another type; add a new map in place of changing it",
                 true => {
-                    "the stored keys of a map have another type, or other variants or fields. Keep their order, add \
-                     variants at the end, and rename with `#[ordered(formerly = \"OldName\")]`"
+                    "the stored keys of a map have another type, or variants or fields that this program lacks or has \
+                     moved. Deploy the type that has written them. Then only add variants at the end, and rename with \
+                     `#[ordered(formerly = \"FirstName\")]`"
                 }
             };
             return if elements.len() == 0 { Ok(self.0) } else { Err(E::custom(why)) };
@@ -371,16 +391,14 @@ impl<'de, K: Ordered + Value, V: Value> Visitor<'de> for HandleOrEntries<K, V> {
     /// JSON has only texts as the keys of a map.
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = pairs.next_element()? {
-            self.0.set(key, value);
-            self.0.0.was_in_state = true;
+            self.add(key, value)?;
         }
         Ok(self.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self::Value, A::Error> {
         while let Some((key, value)) = entries.next_entry()? {
-            self.0.set(key, value);
-            self.0.0.was_in_state = true;
+            self.add(key, value)?;
         }
         Ok(self.0)
     }

@@ -40,6 +40,13 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for StepError {
     }
 }
 
+/// For an effect, whose error is a text. A delay is dropped.
+impl From<StepError> for String {
+    fn from(error: StepError) -> Self {
+        error.text
+    }
+}
+
 impl fmt::Display for StepError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)

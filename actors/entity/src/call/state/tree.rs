@@ -72,3 +72,13 @@ pub(super) fn json_of(value: Value) -> serde_json::Value {
 pub(super) fn is_empty(value: &Value) -> bool {
     [Value::Nil, false.into(), 0.into(), "".into(), Value::Array(vec![]), Value::Map(vec![])].contains(value)
 }
+
+pub(super) fn has_non_finite_number(value: &Value) -> bool {
+    match value {
+        Value::F32(number) => !number.is_finite(),
+        Value::F64(number) => !number.is_finite(),
+        Value::Array(elements) => elements.iter().any(has_non_finite_number),
+        Value::Map(fields) => fields.iter().any(|(_, value)| has_non_finite_number(value)),
+        _ => false,
+    }
+}

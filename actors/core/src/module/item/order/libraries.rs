@@ -1,4 +1,4 @@
-//! The ordered encodings of other libraries' types. Values that are equal have one encoding, so a time is read back in
+//! The ordered encodings of `char` and of other libraries' types. Values that are equal have one encoding, so a time is read back in
 //! UTC, and a decimal without its trailing zeros.
 
 use super::Ordered;
@@ -23,6 +23,7 @@ macro_rules! through {
     };
 }
 
+through!(char, "char", u32, |letter| (*letter).into(), Self::from_u32);
 through!(uuid::Uuid, "Uuid", u128, |id| id.as_u128(), |number| Some(Self::from_u128(number)));
 
 /// A leap second has more than a billion nanoseconds.

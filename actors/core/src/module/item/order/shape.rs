@@ -17,6 +17,8 @@ pub enum Shape {
     Plain(fn() -> &'static str, Skip),
     /// A type of another library, under a name that never changes.
     Library(&'static str, Skip),
+    /// A type with the derive, and its name. That only counts in a tuple, whose fields have no names of their own.
+    Derived(&'static str, &'static Shape),
     /// An `Option`.
     Option(&'static Shape),
     /// A tuple, or a struct whose fields have no names.
@@ -35,18 +37,32 @@ impl Shape {
     pub(crate) fn parts(&self) -> impl Iterator<Item = &'static Self> {
         let (unnamed, named): (&[Self], &[(&str, Self)]) = match *self {
             Self::Plain(..) | Self::Library(..) => (&[], &[]),
-            Self::Option(inner) => (std::slice::from_ref(inner), &[]),
+            Self::Option(inner) | Self::Derived(_, inner) => (std::slice::from_ref(inner), &[]),
             Self::Tuple(fields) => (fields, &[]),
             Self::Struct(parts) | Self::Enum(parts) => (&[], parts),
         };
         unnamed.iter().chain(named.iter().map(|(_, shape)| shape))
     }
 
+    /// The name of a derived type, also within an `Option`.
+    pub(crate) fn derived_name(&self) -> Option<&'static str> {
+        match *self {
+            Self::Derived(name, _) => Some(name),
+            Self::Option(inner) | Self::Tuple([inner]) => inner.derived_name(),
+            _ => None,
+        }
+    }
+
     /// Whether it has a struct, an enum or a library's type. The others are described as in earlier releases, and so
-    /// is a newtype around one of them.
+    /// is a newtype around one of them, unless it is in a tuple.
     pub fn has_names(&self) -> bool {
-        matches!(self, Self::Library(..) | Self::Struct(_) | Self::Enum(_))
-            || self.parts().any(Self::has_names)
+        match self {
+            Self::Library(..) | Self::Struct(_) | Self::Enum(_) => true,
+            Self::Tuple(fields @ [_, _, ..]) if fields.iter().any(|field| field.derived_name().is_some()) => {
+                true
+            }
+            _ => self.parts().any(Self::has_names),
+        }
     }
 
     /// Visits the Rust names of its options and plain types.
@@ -77,7 +93,7 @@ impl Shape {
                 }
                 variants.get(position)?.1.count_variants(encoded, &mut [])
             }
-            Self::Tuple(_) | Self::Struct(_) => {
+            Self::Derived(..) | Self::Tuple(_) | Self::Struct(_) => {
                 let mut first = 0;
                 for part in self.parts() {
                     part.count_variants(encoded, counts.get_mut(first..).unwrap_or_default())?;
@@ -88,7 +104,7 @@ impl Shape {
         }
     }
 
-    /// A text such as `New()Paid(unsigned,),String,`. Of each outer enum it has as many variants as `counts` says, and
+    /// A text such as `Stage:New()Paid(unsigned,),String,`. Of each outer enum it has as many variants as `counts` says, and
     /// all if they have run out. Its digest is stored, so it must not change.
     pub fn describe(&self, counts: &mut dyn Iterator<Item = u8>, text: &mut String) {
         match *self {
@@ -98,7 +114,14 @@ impl Shape {
                 *text += "Option,";
                 return inner.describe(counts, text);
             }
-            Self::Tuple(fields) => return fields.iter().for_each(|field| field.describe(counts, text)),
+            Self::Derived(_, only) | Self::Tuple([only]) => return only.describe(counts, text),
+            Self::Tuple(fields) => {
+                for field in fields {
+                    text.extend(field.derived_name().into_iter().flat_map(|name| [name, ":"]));
+                    field.describe(counts, text);
+                }
+                return;
+            }
             Self::Struct(fields) => describe_named(fields, counts, text),
             Self::Enum(variants) => {
                 let count =

@@ -92,6 +92,11 @@ proptest! {
     }
 
     #[test]
+    fn letters(one: char, other: char) {
+        check(one, other)?;
+    }
+
+    #[test]
     fn uuids(one: u128, other: u128, shift in 0..128) {
         check(uuid::Uuid::from_u128(one >> shift), uuid::Uuid::from_u128(other >> shift))?;
     }
