@@ -9,8 +9,8 @@ use std::process::Command;
 const FILE_LINES_MAX: usize = 700;
 /// Without tests. The crates with the routes and the commands of a node have half of that.
 const CRATE_LINES_MAX: usize = 30_000;
-/// A split would add a crate to each project, and its parts would be compiled one after the other all the same.
-const ENTITY_LINES_MAX: usize = 32_000;
+/// For `core` and `entity`. A split would add a crate to each project, and the parts could not compile side by side.
+const LARGEST_CRATES_LINES_MAX: usize = 32_000;
 const LINE_CHARACTERS_MAX: usize = 120;
 
 fn root() -> PathBuf {
@@ -472,7 +472,7 @@ fn crates_are_small() {
         let is_of_node = ["http", "server", "cli", "node"].iter().any(|part| name == *part);
         let lines_max = match () {
             () if is_of_node => CRATE_LINES_MAX / 2,
-            () if name == "entity" => ENTITY_LINES_MAX,
+            () if name == "core" || name == "entity" => LARGEST_CRATES_LINES_MAX,
             () => CRATE_LINES_MAX,
         };
         if !(1..=lines_max).contains(&lines) {

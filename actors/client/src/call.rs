@@ -41,8 +41,8 @@ impl<E: Entity> RemoteEntities<E> {
         E::client(RemoteKey { remote: self.remote.clone(), key: key.as_ref().to_owned() })
     }
 
-    /// The events of a key that follow the one with the id `after`; with `None`, those from now on. The entity needs the
-    /// option `events`.
+    /// The events of a key that follow the one with the id `after`; with `None`, those from now on. The entity needs
+    /// the option `events`.
     pub async fn follow(&self, key: &str, after: Option<u64>) -> Result<RemoteFollower, RemoteError> {
         RemoteFollower::begin(self.remote.clone(), E::NAME, key, after).await
     }

@@ -19,8 +19,8 @@ pub(crate) const DEFAULT_WITHIN: Duration = Duration::from_secs(30);
 /// A node keeps an idempotency key for twice as long.
 const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
 
-/// A node may hang, or the method may be slow. So after this time the next node is asked as well, and the earlier attempt
-/// goes on. The time doubles with each such hedged attempt.
+/// A node may hang, or the method may be slow. So after this time the next node is asked as well, and the earlier
+/// attempt goes on. The time doubles with each such hedged attempt.
 const HEDGE_AFTER: Duration = Duration::from_secs(3);
 /// Behind the one address of a load balancer, a further attempt can reach another node.
 const CONCURRENT_ATTEMPTS_MIN: usize = 3;

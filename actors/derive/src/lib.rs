@@ -1,5 +1,5 @@
-//! `#[derive(Item)]` and `#[derive(Ordered)]`: see `ringwork_core::module::item`. This crate reads the struct and its `#[item(…)]` attributes.
-//! What the fields mean is decided by their types, in core.
+//! `#[derive(Item)]` and `#[derive(Ordered)]`: see `ringwork_core::module::item`. This crate reads the struct and its
+//! `#[item(…)]` attributes. What the fields mean is decided by their types, in core.
 
 mod ordered;
 
@@ -28,8 +28,8 @@ pub fn derive_item(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 /// Lets a struct or an enum be the key of a map, the term of an index, or the id of an item. Its stored order is that
 /// of a derived `Ord`.
 ///
-/// Variants can be added at the end. Stored keys are refused after variants or fields have moved, and after one of them, or a
-/// type within a tuple, is renamed without `#[ordered(formerly = "FirstName")]`.
+/// Variants can be added at the end. Stored keys are refused after variants or fields have moved, and after one of
+/// them, or a type within a tuple, is renamed without `#[ordered(formerly = "FirstName")]`.
 #[proc_macro_derive(Ordered, attributes(ordered))]
 pub fn derive_ordered(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = parse_macro_input!(input as DeriveInput);

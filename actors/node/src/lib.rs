@@ -6,7 +6,7 @@
 //! | write a module | [`prelude`] |
 //! | add it to a node, and call it from routes | [`modules`], [`program::run`] |
 //! | test it | [`testing`], and the crate `ringwork-sim` |
-//! | run a node inside another program | [`program::run_beside`]; [`server`] and [`settings`], or [`node`] without HTTP |
+//! | run a node inside another program | [`program::run_beside`], [`server`], or [`node`] without HTTP |
 
 mod beside;
 mod facade;

@@ -83,7 +83,7 @@ pub struct EndedRun {
     pub workflow: String,
     pub started_ms: u64,
     pub ended_ms: u64,
-    /// `completed`, `step-failed` if a step has used up its attempts, `cancelled`, or `terminated` by an operator or a restart.
+    /// `completed`, `step-failed` if a step has used up its attempts, `cancelled`, or `terminated`.
     pub outcome: String,
     /// Null unless it was traced.
     pub trace_id: Option<String>,

@@ -23,8 +23,8 @@ use std::ops::RangeBounds;
 
 /// A sorted map in the state of an entity. A call reads and writes only the entries that it uses.
 ///
-/// A key is a number, `bool`, `String`, `Vec<u8>`, `Uuid`, time, a type with `#[derive(Ordered)]`, or an option or tuple
-/// of these. An entry that cannot be read fails the call, and so does going past a limit.
+/// A key is a number, `bool`, `String`, `Vec<u8>`, `Uuid`, time, a type with `#[derive(Ordered)]`, or an option or
+/// tuple of these. An entry that cannot be read fails the call, and so does going past a limit.
 ///
 /// ```
 /// # extern crate ringwork_entity as ringwork;

@@ -1,5 +1,5 @@
-//! The ordered encodings of `char` and of other libraries' types. Values that are equal have one encoding, so a time is read back in
-//! UTC, and a decimal without its trailing zeros.
+//! The ordered encodings of `char` and of other libraries' types. Values that are equal have one encoding, so a time is
+//! read back in UTC, and a decimal without its trailing zeros.
 
 use super::Ordered;
 use super::shape::{Shape, skip};

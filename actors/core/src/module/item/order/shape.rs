@@ -104,8 +104,8 @@ impl Shape {
         }
     }
 
-    /// A text such as `Stage:New()Paid(unsigned,),String,`. Of each outer enum it has as many variants as `counts` says, and
-    /// all if they have run out. Its digest is stored, so it must not change.
+    /// A text such as `Stage:New()Paid(unsigned,),String,`. Of each outer enum it has as many variants as `counts`
+    /// says, and all if they have run out. Its digest is stored, so it must not change.
     pub fn describe(&self, counts: &mut dyn Iterator<Item = u8>, text: &mut String) {
         match *self {
             Self::Plain(name, skip) => *text += &crate::module::item::layout::plain_type(name(), skip),

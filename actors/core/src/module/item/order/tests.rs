@@ -133,7 +133,8 @@ proptest! {
     #[test]
     fn decimals(digits in [number(), number()], shifts in [0..33, 0..33], scales in [0..29_u32, 0..29]) {
         use rust_decimal::Decimal;
-        let [one, other] = [0, 1].map(|at| Decimal::from_i128_with_scale(i128::from(digits[at]) << shifts[at], scales[at]));
+        let mantissa = |at: usize| i128::from(digits[at]) << shifts[at];
+        let [one, other] = [0, 1].map(|at| Decimal::from_i128_with_scale(mantissa(at), scales[at]));
         check(one, other)?;
         check(one, one.normalize())?;
         check(one, Decimal::MAX)?;
