@@ -2,7 +2,6 @@
 
 use crate::scripts::pause;
 use crate::seeds::chosen;
-use futures_util::future::try_join_all;
 use ringwork::entities::*;
 use ringwork::simulation::{Client, Cluster, run_script, simulate};
 use serde::{Deserialize, Serialize};

@@ -34,6 +34,7 @@ pub mod integrity {
 
 pub mod layout {
     pub use crate::module::item::layout::*;
+    pub use crate::module::item::order::Ordered;
     pub use crate::module::item::order::shape::{ALL_VARIANTS, Shape};
 }
 

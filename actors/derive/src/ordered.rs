@@ -111,7 +111,7 @@ fn of_enum(data: &DataEnum, derived: &TokenStream) -> Result<[TokenStream; 3], E
 
 pub(crate) fn expand(input: &DeriveInput, core: &TokenStream) -> Result<TokenStream, Error> {
     let name = stored_name(&input.ident, &input.attrs)?;
-    let derived = quote!(#core::module::item::derived);
+    let derived = quote!(#core::internal::layout);
 
     let [shape, put, take] = match &input.data {
         Data::Struct(data) => {

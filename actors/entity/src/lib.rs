@@ -37,7 +37,7 @@ pub use ringwork_node::{declare, internal, modules, node, prelude, program, serv
 
 /// What a program with entities needs, in one import.
 pub mod entities {
-    pub use crate::call::client::{Entities, ExistingKey, Key, Request};
+    pub use crate::call::client::{Entities, ExistingKey, Key, Request, join_all, try_join_all};
     pub use crate::call::collection::{ElementMut, Log, Map, MapEntry};
     pub use crate::call::context::Context;
     pub use crate::call::entity::{Entity, OwnKey, Recipient, RunCall, TimerCall};

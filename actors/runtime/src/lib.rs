@@ -22,6 +22,7 @@ mod released;
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::node::finder::ServiceFinder;
     pub use {
         ringwork_cluster as cluster, ringwork_net as net, ringwork_platform as platform,
         ringwork_replication as replication, ringwork_store as store,

@@ -8,6 +8,7 @@ mod directory;
 mod displaced;
 mod dormant;
 mod effects;
+pub(crate) mod finder;
 mod groups;
 mod healing;
 mod identity;
@@ -185,22 +186,6 @@ pub struct Node {
     lock: Option<identity::DirectoryLock>,
 }
 
-fn service_in<V: Vnode>(handles: &Handles) -> Option<Service<V>> {
-    handles.get(&TypeId::of::<V>())?.clone().downcast::<ServiceCore<V>>().ok().map(Service::new)
-}
-
-/// See [`Node::service_finder`].
-#[doc(hidden)]
-#[derive(Clone)]
-pub struct ServiceFinder(Arc<Handles>);
-
-impl ServiceFinder {
-    /// `None` if the node does not host the module.
-    pub fn find<V: Vnode>(&self) -> Option<Service<V>> {
-        service_in(&self.0)
-    }
-}
-
 impl Node {
     /// Begins to build a node with these options.
     pub fn builder(options: NodeOptions) -> NodeBuilder {
@@ -230,13 +215,13 @@ impl Node {
 
     /// The handle through which module `V` is called; `None` if the node does not host it.
     pub fn service<V: Vnode>(&self) -> Option<Service<V>> {
-        service_in(&self.services)
+        finder::service_in(&self.services)
     }
 
     /// Does what [`Self::service`] does, on any thread.
     #[doc(hidden)]
-    pub fn service_finder(&self) -> ServiceFinder {
-        ServiceFinder(Arc::new(self.services.clone()))
+    pub fn service_finder(&self) -> finder::ServiceFinder {
+        finder::ServiceFinder(Arc::new(self.services.clone()))
     }
 
     /// The interface for operators.

@@ -147,8 +147,6 @@ pub fn deserialize<'de, I: ItemFields, D: Deserializer<'de>>(deserializer: D) ->
 pub mod derived {
     pub use super::field::{Field, Max};
     pub use super::fields::Fields;
-    pub use super::order::Ordered;
-    pub use super::order::shape::Shape;
     pub use super::{ItemFields, deserialize, serialize, stored_key, type_name};
     pub use crate::clock::hybrid::HybridTime;
     pub use crate::module::vnode::Item;

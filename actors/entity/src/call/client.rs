@@ -9,7 +9,7 @@ use crate::call::{encoding, existing};
 use crate::error::EntityError;
 use crate::store::disk::GroupId;
 use crate::store::rows::Address;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, JoinAll, TryJoinAll};
 use ringwork_core::internal::value;
 use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::guest;
@@ -18,9 +18,7 @@ use ringwork_http::visitors::quota::Quota;
 use sha1::{Digest, Sha1};
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
+use std::sync::Arc;
 use std::time::Duration;
 
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
@@ -118,7 +116,18 @@ impl Key {
             Ok(Call::new(address, method.to_owned(), arguments.into(), identity))
         });
 
-        Request::new(caller, origin, call)
+        let (once, quota, takes_context, read) = Default::default();
+        Request {
+            caller,
+            origin,
+            call,
+            once,
+            within: WITHIN,
+            quota,
+            takes_context,
+            is_declined: |_| false,
+            read,
+        }
     }
 }
 
@@ -148,9 +157,8 @@ impl Target for ExistingKey {
 
 /// Decodes a reply.
 pub(crate) type ReadReply<R> = fn(&[u8]) -> Result<R, String>;
-type Replying<R> = BoxFuture<'static, Result<R, EntityError>>;
 
-/// A call that is sent when it is awaited. It takes effect at most once.
+/// A call that is sent when it is awaited. It takes effect at most once. [`try_join_all`] makes many at a time.
 #[must_use = "a call is sent when it is awaited"]
 pub struct Request<R> {
     pub(crate) caller: Arc<Caller>,
@@ -164,17 +172,9 @@ pub struct Request<R> {
     is_declined: fn(&R) -> bool,
     /// `None` for a plain `R`.
     read: Option<ReadReply<R>>,
-    /// It is set by the first poll. The mutex is never locked, and only keeps a request `Sync`.
-    replying: Mutex<Option<Replying<R>>>,
 }
 
 impl<R> Request<R> {
-    fn new(caller: Arc<Caller>, origin: Option<Arc<Origin>>, call: Result<Call, EntityError>) -> Self {
-        let (once, quota, takes_context, read, replying) = Default::default();
-        let is_declined = |_: &R| false;
-        Self { caller, origin, call, once, within: WITHIN, quota, takes_context, is_declined, read, replying }
-    }
-
     /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
     pub fn once(self, idempotency_key: impl Into<String>) -> Self {
         Self { once: Some((idempotency_key.into(), None)), ..self }
@@ -353,12 +353,6 @@ async fn send_inner(
 }
 
 impl<R: Value> Request<R> {
-    /// The call as a boxed future. A request is a future itself, so this is seldom needed.
-    pub fn into_future(self) -> BoxFuture<'static, Result<R, EntityError>> {
-        // After a write, every other error would promise that nothing has changed.
-        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
-    }
-
     /// The inner error says that the call has run, and why its reply cannot be read.
     pub(crate) async fn reply(self) -> Result<Result<R, String>, EntityError> {
         let call = self.call?;
@@ -392,18 +386,27 @@ impl<R: Value> Request<R> {
     }
 }
 
-impl<R: Value> Future for Request<R> {
+impl<R: Value> IntoFuture for Request<R> {
     type Output = Result<R, EntityError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut std::task::Context<'_>) -> Poll<Self::Output> {
-        let started = self.replying.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        let mut replying = started.unwrap_or_else(|| {
-            let sent = Self::new(self.caller.clone(), None, Err(EntityError::Unknown));
-            std::mem::replace(&mut *self, sent).into_future()
-        });
-
-        let polled = replying.as_mut().poll(context);
-        self.replying = Mutex::new(Some(replying));
-        polled
+    fn into_future(self) -> Self::IntoFuture {
+        // After a write, every other error would promise that nothing has changed.
+        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
     }
+}
+
+/// Makes calls concurrently, and returns their replies in the same order, or the first error. After an error, the
+/// other calls may still take effect.
+///
+/// Unlike its namesake in the crate `futures`, it takes all that can be awaited, such as a [`Request`] or a query.
+pub fn try_join_all<T, E, C: IntoFuture<Output = Result<T, E>>>(
+    calls: impl IntoIterator<Item = C>,
+) -> TryJoinAll<C::IntoFuture> {
+    futures_util::future::try_join_all(calls.into_iter().map(C::into_future))
+}
+
+/// Like [`try_join_all`], but waits for all calls, and returns each one's result.
+pub fn join_all<C: IntoFuture>(calls: impl IntoIterator<Item = C>) -> JoinAll<C::IntoFuture> {
+    futures_util::future::join_all(calls.into_iter().map(C::into_future))
 }

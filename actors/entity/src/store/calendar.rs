@@ -30,8 +30,9 @@ impl CalendarBeat {
 
 /// A program without the feature can still read and cancel such timers.
 #[cfg(not(feature = "calendar"))]
-fn times(_: &str, _: &str) -> Result<fn(u64) -> Result<u64, String>, String> {
-    Err("this timer has a cron pattern, so the program needs the feature `calendar` of ringwork".to_owned())
+fn times(_: &str, _: &str) -> Result<impl Fn(u64) -> Result<u64, String>, String> {
+    let why = "this timer has a cron pattern, so the program needs the feature `calendar` of ringwork";
+    Ok(move |_| Err(why.to_owned()))
 }
 
 #[cfg(feature = "calendar")]
