@@ -40,6 +40,7 @@ impl Layout {
             Shape::Plain(name, skip) => plain_type(name(), skip),
             Shape::Library(name, _) => name.to_owned(),
             Shape::Option(_) => "Option".to_owned(),
+            Shape::Reverse(_) => "Reverse".to_owned(),
             Shape::Derived(_, only) | Shape::Tuple([only]) => return Self::of_shape(only),
             Shape::Tuple(fields) => {
                 // A name that is there twice would seem to have moved.

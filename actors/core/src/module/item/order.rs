@@ -10,6 +10,7 @@ mod tests;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Boot, Dot, NodeId, ReplicaId};
 use shape::Shape;
+use std::cmp::Reverse;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use ringwork_derive::Ordered;
@@ -18,7 +19,7 @@ pub use ringwork_derive::Ordered;
 /// own structs and enums.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` has no encoding that sorts as its values do: if it is your own type, add `#[derive(Ordered)]`",
-    note = "numbers, `bool`, `char`, `String`, `Vec<u8>`, `Uuid`, times, and options and tuples of them have one",
+    note = "numbers, `bool`, `char`, `String`, `Vec<u8>`, `Uuid`, times, and their options, tuples and arrays have one",
     note = "dates, `DateTime<Utc>` and `Decimal` need the feature `chrono`, `time` or `decimal` of ringwork"
 )]
 pub trait Ordered: Sized {
@@ -127,6 +128,25 @@ macro_rules! size {
 }
 
 size!(usize, u64; isize, i64);
+
+/// A number that is not zero is stored as the plain one, so a program can change between the two.
+macro_rules! non_zero {
+    ($($number:ty),+) => {$(
+        impl Ordered for std::num::NonZero<$number> {
+            const SHAPE: Shape = <$number>::SHAPE;
+
+            fn put(&self, out: &mut Vec<u8>) {
+                self.get().put(out);
+            }
+
+            fn take(from: &mut &[u8]) -> Option<Self> {
+                Self::new(<$number>::take(from)?)
+            }
+        }
+    )+};
+}
+
+non_zero!(u8, u16, u32, u64, u128, usize, i8, i16, i32, i64, i128, isize);
 
 fn of_nanoseconds(nanoseconds: u128) -> Option<Duration> {
     (nanoseconds <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(nanoseconds))
@@ -248,6 +268,42 @@ macro_rules! tuple {
 }
 
 tuple!((), (A), (A, B), (A, B, C), (A, B, C, D));
+
+impl<T: Ordered, const N: usize> Ordered for [T; N] {
+    const SHAPE: Shape = Shape::Tuple(&[T::SHAPE; N]);
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.iter().for_each(|element| element.put(out));
+    }
+
+    fn take(from: &mut &[u8]) -> Option<Self> {
+        (0..N).map(|_| T::take(from)).collect::<Option<Vec<_>>>()?.try_into().ok()
+    }
+}
+
+/// All bits are inverted. That reverses the order, because no encoding is the beginning of another one.
+impl<T: Ordered> Ordered for Reverse<T> {
+    const SHAPE: Shape = Shape::Reverse(&T::SHAPE);
+
+    fn put(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.0.put(out);
+        out.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
+    }
+
+    fn take(from: &mut &[u8]) -> Option<Self> {
+        take_inverted(from, T::take).map(Self)
+    }
+}
+
+fn take_inverted<T>(from: &mut &[u8], take: impl FnOnce(&mut &[u8]) -> Option<T>) -> Option<T> {
+    let inverted = Vec::from_iter(from.iter().map(|byte| !byte));
+    let mut rest = inverted.as_slice();
+    let value = take(&mut rest)?;
+
+    *from = from.get(from.len().checked_sub(rest.len())?..)?;
+    Some(value)
+}
 
 impl Ordered for HybridTime {
     fn put(&self, out: &mut Vec<u8>) {

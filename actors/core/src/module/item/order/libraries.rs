@@ -30,7 +30,7 @@ through!(uuid::Uuid, "Uuid", u128, |id| id.as_u128(), |number| Some(Self::from_u
 #[cfg(feature = "chrono")]
 mod of_chrono {
     use super::*;
-    use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike, Utc};
+    use chrono::{DateTime, Datelike, FixedOffset, NaiveDate, NaiveDateTime, NaiveTime, Timelike, Utc};
 
     through!(NaiveDate, "Date", i32, |date| date.num_days_from_ce(), Self::from_num_days_from_ce_opt);
     through!(
@@ -48,6 +48,7 @@ mod of_chrono {
         Some(date.and_time(time))
     });
     through!(DateTime<Utc>, "UtcDateTime", NaiveDateTime, |at| at.naive_utc(), |at| Some(at.and_utc()));
+    through!(DateTime<FixedOffset>, "UtcDateTime", DateTime<Utc>, |at| at.to_utc(), |at| Some(at.into()));
 }
 
 #[cfg(feature = "time")]

@@ -1,7 +1,7 @@
 //! How an [`Ordered`] type is put together. The encoding has no names, so a deploy that swaps two variants or two
 //! fields would read the same bytes as other values. What is stored therefore keeps a digest of the shape.
 
-use super::Ordered;
+use super::{Ordered, take_inverted};
 
 /// Takes one value from the front of the bytes, and returns whether there was one.
 type Skip = fn(&mut &[u8]) -> bool;
@@ -21,7 +21,9 @@ pub enum Shape {
     Derived(&'static str, &'static Shape),
     /// An `Option`.
     Option(&'static Shape),
-    /// A tuple, or a struct whose fields have no names.
+    /// A `std::cmp::Reverse`.
+    Reverse(&'static Shape),
+    /// A tuple, an array, or a struct whose fields have no names.
     Tuple(&'static [Shape]),
     /// The names and shapes of the fields.
     Struct(&'static [(&'static str, Shape)]),
@@ -37,27 +39,29 @@ impl Shape {
     pub(crate) fn parts(&self) -> impl Iterator<Item = &'static Self> {
         let (unnamed, named): (&[Self], &[(&str, Self)]) = match *self {
             Self::Plain(..) | Self::Library(..) => (&[], &[]),
-            Self::Option(inner) | Self::Derived(_, inner) => (std::slice::from_ref(inner), &[]),
+            Self::Option(inner) | Self::Reverse(inner) | Self::Derived(_, inner) => {
+                (std::slice::from_ref(inner), &[])
+            }
             Self::Tuple(fields) => (fields, &[]),
             Self::Struct(parts) | Self::Enum(parts) => (&[], parts),
         };
         unnamed.iter().chain(named.iter().map(|(_, shape)| shape))
     }
 
-    /// The name of a derived type, also within an `Option`.
+    /// The name of a derived type, also within an `Option` or a `Reverse`.
     pub(crate) fn derived_name(&self) -> Option<&'static str> {
         match *self {
             Self::Derived(name, _) => Some(name),
-            Self::Option(inner) | Self::Tuple([inner]) => inner.derived_name(),
+            Self::Option(inner) | Self::Reverse(inner) | Self::Tuple([inner]) => inner.derived_name(),
             _ => None,
         }
     }
 
-    /// Whether it has a struct, an enum or a library's type. The others are described as in earlier releases, and so
-    /// is a newtype around one of them, unless it is in a tuple.
+    /// Whether it has a struct, an enum, a `Reverse` or a library's type. The others are described as in earlier
+    /// releases, and so is a newtype around one of them, unless it is in a tuple.
     pub fn has_names(&self) -> bool {
         match self {
-            Self::Library(..) | Self::Struct(_) | Self::Enum(_) => true,
+            Self::Library(..) | Self::Reverse(_) | Self::Struct(_) | Self::Enum(_) => true,
             Self::Tuple(fields @ [_, _, ..]) if fields.iter().any(|field| field.derived_name().is_some()) => {
                 true
             }
@@ -86,6 +90,7 @@ impl Shape {
             Self::Plain(_, skip) | Self::Library(_, skip) => skip(encoded).then_some(()),
             Self::Option(inner) if bool::take(encoded)? => inner.count_variants(encoded, counts),
             Self::Option(_) => Some(()),
+            Self::Reverse(inner) => take_inverted(encoded, |upright| inner.count_variants(upright, counts)),
             Self::Enum(variants) => {
                 let position = usize::take(encoded)?;
                 if let Some(count) = counts.first_mut() {
@@ -114,6 +119,7 @@ impl Shape {
                 *text += "Option,";
                 return inner.describe(counts, text);
             }
+            Self::Reverse(inner) => describe_named(&[("Reverse", *inner)], counts, text),
             Self::Derived(_, only) | Self::Tuple([only]) => return only.describe(counts, text),
             Self::Tuple(fields) => {
                 for field in fields {

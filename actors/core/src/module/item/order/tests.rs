@@ -2,7 +2,9 @@
 
 use super::Ordered;
 use proptest::prelude::*;
+use std::cmp::Reverse;
 use std::fmt::Debug;
+use std::num::NonZero;
 
 type Value = ((u64, i64, String), (Vec<u8>, Option<u8>, bool), (Option<String>, u16, i32));
 
@@ -92,6 +94,24 @@ proptest! {
     }
 
     #[test]
+    fn reversed_values(one in ticket(), other in ticket(), numbers in [number(), number()]) {
+        check((Reverse(one.clone()), numbers[0]), (Reverse(other.clone()), numbers[1]))?;
+        check((Reverse(numbers[0]), Reverse(Reverse(one))), (Reverse(numbers[1]), Reverse(Reverse(other))))?;
+    }
+
+    #[test]
+    fn arrays(one in [number(), number(), number()], other in [number(), number(), number()]) {
+        check(one, other)?;
+        check(one.map(|number| number as u8), other.map(|number| number as u8))?;
+    }
+
+    #[test]
+    fn numbers_that_are_not_zero(one: NonZero<i64>, other: NonZero<i64>) {
+        check(one, other)?;
+        check(one.unsigned_abs(), other.unsigned_abs())?;
+    }
+
+    #[test]
     fn letters(one: char, other: char) {
         check(one, other)?;
     }
@@ -110,6 +130,7 @@ proptest! {
             whole.with_nanosecond(nanoseconds[at]).unwrap()
         });
         check(one, other)?;
+        check(one.with_timezone(&chrono::FixedOffset::east_opt(3600).unwrap()), other.fixed_offset())?;
         check(one.naive_utc(), other.naive_utc())?;
         check(one.date_naive(), other.date_naive())?;
         check(one.time(), other.time())?;
