@@ -1,10 +1,11 @@
 //! The lines and the metrics of an author's code, with real processes.
 
-use crate::nodes::{launch, run};
+use crate::nodes::{LEDGER, launch, run};
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
 use std::path::Path;
+use std::process::Command;
 
 pub(crate) fn parcels(directory: &Path) -> Launch {
     launch(directory).variable("LEDGER_VERSION", "parcel")
@@ -97,6 +98,18 @@ fn a_log_file_is_refused_beside_a_subscriber() {
     let file = format!("log.file={}/node.log", directory.path().display());
     let launch = parcels(directory.path()).variable("LEDGER_LOGGER", "subscriber").set(&[&file]);
     assert!(launch.attempt().err().unwrap().1.contains("remove the setting log.file"));
+
+    for (logger, is_valid) in [("layer", true), ("subscriber", false)] {
+        let check = Command::new(LEDGER)
+            .args(["config", "check"])
+            .envs([
+                ("LEDGER_VERSION", "parcel"),
+                ("LEDGER_LOGGER", logger),
+                ("RINGWORK__LOG__FILE", "node.log"),
+            ])
+            .output();
+        assert_eq!(check.unwrap().status.success(), is_valid, "{logger}");
+    }
 }
 
 #[test]

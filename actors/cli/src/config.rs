@@ -31,6 +31,9 @@ pub enum ConfigCommandError {
     /// The variables `OTEL_*` are wrong.
     #[error("{0}")]
     Traces(String),
+    /// The program has its own subscriber, and the settings ask for a log that only the node's would write.
+    #[error("{0}")]
+    Log(String),
     /// The answer could not be written, all or in part.
     #[error("the answer could not be written: {0}")]
     Output(#[from] io::Error),
@@ -53,17 +56,24 @@ pub fn run(
 fn check(sources: &Sources, json: bool, out: &mut dyn Write) -> Result<(), ConfigCommandError> {
     let loaded = Settings::load(sources);
     let traces = ringwork_server::traces::check();
-    let is_valid = loaded.is_ok() && traces.is_ok();
+    let log = loaded.as_ref().map_or(Ok(()), |loaded| ringwork_server::logging::check(&loaded.settings.log));
+    let is_valid = loaded.is_ok() && traces.is_ok() && log.is_ok();
 
     if json {
         let problems = loaded.as_ref().err().map_or(&[][..], |error| &error.problems);
-        let problems: Vec<_> = problems.iter().map(ToString::to_string).chain(traces.clone().err()).collect();
+        let problems: Vec<_> = problems
+            .iter()
+            .map(ToString::to_string)
+            .chain(traces.clone().err())
+            .chain(log.clone().err())
+            .collect();
         write_json(&json!({ "valid": is_valid, "problems": problems }), out)?;
     } else if is_valid {
         writeln!(out, "the configuration is valid")?;
     }
     loaded?;
-    traces.map_err(ConfigCommandError::Traces)
+    traces.map_err(ConfigCommandError::Traces)?;
+    log.map_err(ConfigCommandError::Log)
 }
 
 fn show(loaded: &Loaded, json: bool, out: &mut dyn Write) -> Result<(), ConfigCommandError> {

@@ -90,6 +90,17 @@ pub enum LogError {
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
 
+const OWN_SUBSCRIBER: &str = "this program has installed its own subscriber";
+
+/// Refuses the settings that a node cannot obey because the program has its own subscriber.
+#[doc(hidden)]
+pub fn check(settings: &LogSettings) -> Result<(), String> {
+    if tracing::dispatcher::has_been_set() && !settings.file.as_os_str().is_empty() {
+        return Err(format!("{OWN_SUBSCRIBER}, so remove the setting log.file"));
+    }
+    Ok(())
+}
+
 /// Audit lines pass at any level, unless the setting names their target.
 fn filter_of(level: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
     let level = &level::as_meant(level);
@@ -215,22 +226,20 @@ impl Log {
         settings: &LogSettings,
         layers: &[LogLayer],
     ) -> Result<(Self, RunTimeSetting), LogError> {
-        const CAUSE: &str = "this program has installed its own subscriber";
-        let refused = |what: &str| Err(LogError::Start(io::Error::other(format!("{CAUSE}, so {what}"))));
         if !layers.is_empty() {
-            return refused("add the layers to that one instead of calling `log_layer`");
+            let why =
+                format!("{OWN_SUBSCRIBER}, so add the layers to that one instead of calling `log_layer`");
+            return Err(io::Error::other(why).into());
         }
-        if !settings.file.as_os_str().is_empty() {
-            return refused("remove the setting log.file");
-        }
+        check(settings).map_err(io::Error::other)?;
 
         // `dev` sets the format for all programs, so these two are no reason to exit.
         let usual = LogSettings::default();
         if settings.level != usual.level || settings.format != usual.format {
-            tracing::warn!(target: LOG_TARGET, "{CAUSE}, so log.level and log.format have no effect");
+            tracing::warn!(target: LOG_TARGET, "{OWN_SUBSCRIBER}, so log.level and log.format have no effect");
         }
 
-        let check = Box::new(|_: &str| Err(format!("{CAUSE}, which decides the level")));
+        let check = Box::new(|_: &str| Err(format!("{OWN_SUBSCRIBER}, which decides the level")));
         let level = RunTimeSetting { check, ..level_setting(settings, false, |_| Ok(())) };
         let grouping = Arc::new(Grouping::new(Style { json: false, clock: Clock::system() }));
         Ok((Self { is_running: false, queue: Arc::default(), grouping, is_file: false }, level))
