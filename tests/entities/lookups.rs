@@ -83,6 +83,21 @@ impl Customer {
         has_agreed && self.agrees(context)
     }
 
+    fn waits(&self, context: &Context) -> (bool, bool) {
+        (context.has_timer("nap"), context.has_run("nap"))
+    }
+
+    /// Neither the timer nor the run changes the state.
+    fn nap(&mut self, context: &mut Context) {
+        context.set_timer("nap", 2 * SECOND, Self::later().add(0));
+        context.run("nap", Self::later().napping());
+    }
+
+    #[workflow]
+    async fn napping(flow: &Flow<Self>) -> Result<(), Cancelled> {
+        flow.sleep("nap", 4 * SECOND).await
+    }
+
     fn ring(&mut self, context: &mut Context) {
         self.is_armed = context.has_timer("alarm");
     }
@@ -147,6 +162,20 @@ fn a_key_test_knows_them_too() {
     for choice in [0, 3, 3, 6, 4, 2, 1, 5, 6] {
         assert_eq!(customer.call().change(choice), Ok(true), "{choice}");
     }
+}
+
+#[test]
+fn a_watch_sees_timers_and_runs_come_and_go() {
+    on_a_node(async |client| {
+        client.at("ann").add(1).await.unwrap();
+        let mut watcher = client.at("ann").waits().watch().unwrap();
+        assert_eq!(watcher.next().await, Ok((false, false)));
+
+        client.at("ann").nap().await.unwrap();
+        for waits in [(true, true), (false, true), (false, false)] {
+            assert_eq!(tokio::time::timeout(3 * SECOND, watcher.next()).await, Ok(Ok(waits)));
+        }
+    });
 }
 
 #[test]

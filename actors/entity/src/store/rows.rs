@@ -169,6 +169,11 @@ impl Address {
         self.row(JOB, [b"t", name.as_bytes()])
     }
 
+    pub(crate) fn is_timer(row: &[u8]) -> bool {
+        let [JOB, high, low, rest @ ..] = row else { return false };
+        rest.get(usize::from(u16::from_be_bytes([*high, *low]))) == Some(&b't')
+    }
+
     pub(crate) fn job(&self, job: &Job) -> Bytes {
         job.name().timer().map_or_else(|| self.message(job.id()), |name| self.timer(&name))
     }

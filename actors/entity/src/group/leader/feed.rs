@@ -3,7 +3,7 @@
 
 use super::pending::Pending;
 use crate::call::protocol::{Answer, Changed, EVENTS_WAIT, Fault, ReplyTo, Tick, encoded};
-use crate::store::rows::{Address, NEWEST_EVENT, STATE};
+use crate::store::rows::{Address, NEWEST_EVENT, RUNS, STATE};
 use crate::store::view::Changes;
 use ringwork_core::knobs;
 use ringwork_platform::time::Moment;
@@ -67,8 +67,11 @@ impl Feed {
             return;
         }
 
-        // The state has a revision of each collection, so it changes with any element.
-        let rows = changes.keys().filter(|row| matches!(row[0], STATE | NEWEST_EVENT));
+        // The state has a revision of each collection, so it changes with any element. A method can also ask
+        // whether a timer or a run exists.
+        let rows = changes
+            .keys()
+            .filter(|row| matches!(row[0], STATE | NEWEST_EVENT | RUNS) || Address::is_timer(row));
         let changed = BTreeSet::from_iter(rows.filter_map(|row| Some(Address::of_row(row)?.short_hash())));
 
         self.position.1 += changed.len() as u64;
