@@ -1,8 +1,13 @@
 //! A program's own types as keys and terms, also across deploys, and the usual methods of collections.
 
+use crate::logs::parcels;
+use crate::nodes::LEDGER;
 use ringwork::entities::*;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::process::Command;
 
 /// One release of a desk, with its own definition of the status.
 macro_rules! release {
@@ -207,6 +212,49 @@ fn newtypes_that_have_swapped_places_in_a_tuple_are_refused() {
 }
 
 #[derive(Default, Serialize, Deserialize)]
+struct Board(Map<(Reverse<first::Status>, [u8; 2]), ()>);
+
+#[ringwork::entity("boards")]
+impl Board {
+    fn pin(&mut self, status: first::Status, id: [u8; 2]) -> Vec<[u8; 2]> {
+        self.0.insert((Reverse(status), id), ());
+        self.0.keys().map(|(_, id)| id).collect()
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct UprightBoard(Map<(first::Status, [u8; 2]), ()>);
+
+#[ringwork::entity("boards")]
+impl UprightBoard {
+    fn count(&self) -> u32 {
+        self.0.len() as u32
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct SwappedBoard(Map<(Reverse<swapped::Status>, [u8; 2]), ()>);
+
+#[ringwork::entity("boards")]
+impl SwappedBoard {
+    fn count(&self) -> u32 {
+        self.0.len() as u32
+    }
+}
+
+#[test]
+fn a_part_of_a_key_can_sort_backwards_and_a_deploy_cannot_change_that() {
+    let mut board = KeyTest::<Board>::new("a");
+    board.call().pin(first::Status::Open, [0, 0]).unwrap();
+    board.call().pin(first::Status::Paid, [2, 0]).unwrap();
+    assert_eq!(board.call().pin(first::Status::Paid, [1, 9]), Ok(vec![[1, 9], [2, 0], [0, 0]]));
+
+    let mut board = board.deploy::<UprightBoard>();
+    assert!(is_refused(board.call().count()));
+    assert!(is_refused(board.deploy::<SwappedBoard>().call().count()));
+}
+
+#[derive(Default, Serialize, Deserialize)]
 struct ListedTally {
     counts: Vec<(String, u32)>,
 }
@@ -231,4 +279,32 @@ fn a_newtype_reads_the_keys_of_its_inner_type() {
     let mut tally = KeyTest::<Tally>::new("a");
     tally.call().change(8, "ann".to_owned()).unwrap();
     assert_eq!(tally.deploy::<TypedTally>().call().get(UserId("ann".to_owned())), Ok(Some(1)));
+}
+
+#[test]
+fn a_state_with_tuples_as_keys_is_set_exported_and_imported() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = parcels(directory.path()).attempt().unwrap();
+    let file = directory.path().join("file").display().to_string();
+    let run = |line: &str| {
+        let mut command = Command::new(LEDGER);
+        command.args(line.split(' ')).args(["--node", &node.url()]).env("LEDGER_VERSION", "parcel");
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+
+    let state = json!({
+        "stamps": 1, "is_signed": false, "shelves": { r#"["north", 7]"#: 2 }, "scanners": [[10, 0, 0, 1]]
+    });
+    std::fs::write(&file, state.to_string()).unwrap();
+    run(&format!("entities set parcels p @{file} --yes"));
+
+    let line = run("export");
+    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["state"], state);
+
+    run("entities delete parcels p --yes");
+    std::fs::write(&file, &line).unwrap();
+    run(&format!("import {file}"));
+    assert_eq!(run("export"), line);
 }

@@ -2,12 +2,19 @@
 
 use ringwork::entities::*;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Parcel {
     stamps: u64,
     is_signed: bool,
+    /// Only operators set these. serde has no JSON for such a key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    shelves: BTreeMap<(String, u32), u32>,
+    #[serde(default, skip_serializing_if = "Log::is_empty")]
+    scanners: Log<Ipv4Addr>,
 }
 
 #[derive(Serialize, Deserialize)]

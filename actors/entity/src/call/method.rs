@@ -235,9 +235,7 @@ impl Method {
             Box::pin(async move {
                 let (entity, _) = load::<E>(stored.as_deref(), &access)?;
                 let _pass = access.enter(Pass::Export);
-                let json = serde_json::to_vec(&entity)
-                    .map_err(|error| EntityError::Failed(format!("it has no JSON: {error}")))?;
-                Ok(Outcome { reply: json.into(), ..Outcome::default() })
+                Ok(Outcome { reply: state::exported(&entity)?.into(), ..Outcome::default() })
             })
         };
         Self::built_in("export", false, begin)

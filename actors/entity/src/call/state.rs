@@ -2,6 +2,7 @@
 //! an older program may lead during a rolling upgrade, so the fields that it does not know are carried over.
 
 pub(crate) mod difference;
+mod displayed;
 mod tree;
 mod unknown;
 
@@ -9,6 +10,7 @@ use crate::call::encoding::{NAMED_PREFIX, encode_stored as encode, named};
 use crate::call::entity::{Entity, Value};
 use crate::call::growth;
 use crate::error::EntityError;
+use displayed::Displayed;
 use ringwork_core::internal::value::{self, have_same_bytes};
 use ringwork_core::module::entries::decode;
 use ringwork_http::front::problem::quoted;
@@ -121,18 +123,37 @@ pub(crate) fn given<T: Value>(what: &str, json: &[u8]) -> Result<T, EntityError>
     let state: Result<T, _> = serde_path_to_error::deserialize(&given);
     // Some keys of maps, such as addresses, have another form in JSON.
     let as_json = state.as_ref().ok().and_then(|state| Format::Json.encode(state).ok());
-    let state = state.or_else(|error| decode(&packed).map_err(|_| wrong(error.to_string())))?;
+    let state = state.or_else(|error| {
+        let state = decode(&packed).ok().or_else(|| T::deserialize(Displayed::Value(given)).ok());
+        state.ok_or_else(|| wrong(error.to_string()))
+    })?;
 
-    match unknown::first_with_a_value(&packed, &as_json.map_or_else(|| named(&state), Ok)?) {
+    let read = as_json.map_or_else(|| named(&shown(&named(&state)?)), Ok)?;
+    match unknown::first_with_a_value(&packed, &read) {
         Some(name) => Err(wrong(format!("it has no field {name}"))),
         None => Ok(state),
     }
 }
 
+/// The JSON of a state in an export. serde writes none for a `BTreeMap` with a struct or a tuple as its key. Such a
+/// state is written as by [`shown`], if an import would read that as the same state.
+pub(crate) fn exported<T: Value>(state: &T) -> Result<Vec<u8>, EntityError> {
+    serde_json::to_vec(state).or_else(|error| {
+        let packed = named(state)?;
+        let json = shown(&packed).to_string().into_bytes();
+
+        let read_back = given::<T>("state", &json).and_then(|read| named(&read));
+        match read_back.is_ok_and(|read| have_same_bytes(&read, &packed)) {
+            true => Ok(json),
+            false => Err(EntityError::Failed(format!("it has no JSON: {error}"))),
+        }
+    })
+}
+
 /// For operators: all stored fields as JSON, also those that no version reads. Other encodings are shown as a text.
 pub(crate) fn shown(stored: &[u8]) -> serde_json::Value {
     let (_, encoded) = split(stored);
-    value::read_for_display(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::json_of)
+    value::read_for_display(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::shown)
 }
 
 /// Whether a value has a number that JSON would write as `null`.

@@ -5,6 +5,7 @@ use crate::call::encoding::{NAMED_PREFIX, named};
 use crate::error::EntityError;
 use rmpv::Value;
 use serde::Serialize;
+use serde::de::IgnoredAny;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
@@ -55,12 +56,28 @@ pub(super) fn name_of(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
+/// Digests are made of this, so it must not change.
 pub(super) fn json_of(value: Value) -> serde_json::Value {
+    json_with(value, |key| name_of(&key))
+}
+
+/// Like [`json_of`], and a key that has parts is valid JSON, so that it can be read back.
+pub(super) fn shown(value: Value) -> serde_json::Value {
+    json_with(value, |key| {
+        let text = name_of(&key);
+        let is_invalid =
+            (key.is_array() || key.is_map()) && serde_json::from_str::<IgnoredAny>(&text).is_err();
+        if is_invalid { json_of(key).to_string() } else { text }
+    })
+}
+
+fn json_with(value: Value, text_of_key: fn(Value) -> String) -> serde_json::Value {
+    let inner = |value| json_with(value, text_of_key);
     match value {
         Value::Map(fields) => {
-            fields.into_iter().map(|(name, value)| (name_of(&name), json_of(value))).collect()
+            fields.into_iter().map(|(key, value)| (text_of_key(key), inner(value))).collect()
         }
-        Value::Array(elements) => elements.into_iter().map(json_of).collect(),
+        Value::Array(elements) => elements.into_iter().map(inner).collect(),
         Value::Nil => serde_json::Value::Null,
         Value::String(_) => name_of(&value).into(),
         // Numbers, truth values and bytes are displayed as in JSON.
