@@ -132,6 +132,8 @@ mod tests {
     #[derive(Default, PartialEq, Debug, Serialize, Deserialize)]
     struct Hall {
         owner: Uuid,
+        /// Such a value tells 20.0 from 20.
+        offer: serde_json::Value,
         visits: BTreeMap<Uuid, u128>,
         names: BTreeMap<String, BTreeMap<i32, IpAddr>>,
         places: BTreeMap<Place, BTreeMap<(bool, String), Place>>,
@@ -141,7 +143,8 @@ mod tests {
         let addresses = BTreeMap::from([(-1, IpAddr::from([10, 0, 0, 1]))]);
         Hall {
             owner: Uuid::from_u128(7),
-            visits: [(Uuid::max(), u128::MAX), (Uuid::nil(), 1)].into(),
+            offer: serde_json::json!({ "price": 20.0, "seats": 20 }),
+            visits: [(Uuid::max(), 2), (Uuid::nil(), 1)].into(),
             names: ["1", "[1]", "null"].map(|name| (name.to_owned(), addresses.clone())).into(),
             ..Hall::default()
         }
@@ -152,6 +155,7 @@ mod tests {
         let by_name = [((true, "e\u{301}\0".to_owned()), Place::Standing), ((false, String::new()), seat())];
         Hall {
             places: [(seat(), by_name.into()), (Place::Standing, [].into())].into(),
+            visits: [(Uuid::max(), u128::MAX)].into(),
             ..hall_without_places()
         }
     }

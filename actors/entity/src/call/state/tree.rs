@@ -58,30 +58,34 @@ pub(super) fn name_of(value: &Value) -> String {
 
 /// Digests are made of this, so it must not change.
 pub(super) fn json_of(value: Value) -> serde_json::Value {
-    json_with(value, |key| name_of(&key))
+    json_with(value, |value| name_of(&value))
 }
 
-/// Like [`json_of`], and a key that has parts is valid JSON, so that it can be read back.
+/// Like [`json_of`], but it can be read back: 1.0 stays a float, and a key that has parts is valid JSON.
 pub(super) fn shown(value: Value) -> serde_json::Value {
-    json_with(value, |key| {
-        let text = name_of(&key);
-        let is_invalid =
-            (key.is_array() || key.is_map()) && serde_json::from_str::<IgnoredAny>(&text).is_err();
-        if is_invalid { json_of(key).to_string() } else { text }
+    json_with(value, |value| match value {
+        Value::F32(number) => format!("{number:?}"),
+        Value::F64(number) => format!("{number:?}"),
+        Value::Array(_) | Value::Map(_) if serde_json::from_str::<IgnoredAny>(&name_of(&value)).is_err() => {
+            shown(value).to_string()
+        }
+        _ => name_of(&value),
     })
 }
 
-fn json_with(value: Value, text_of_key: fn(Value) -> String) -> serde_json::Value {
-    let inner = |value| json_with(value, text_of_key);
+/// `text_of` writes the keys of maps, and the values without parts.
+fn json_with(value: Value, text_of: fn(Value) -> String) -> serde_json::Value {
+    let inner = |value| json_with(value, text_of);
     match value {
-        Value::Map(fields) => {
-            fields.into_iter().map(|(key, value)| (text_of_key(key), inner(value))).collect()
-        }
+        Value::Map(fields) => fields.into_iter().map(|(key, value)| (text_of(key), inner(value))).collect(),
         Value::Array(elements) => elements.into_iter().map(inner).collect(),
         Value::Nil => serde_json::Value::Null,
-        Value::String(_) => name_of(&value).into(),
+        Value::String(_) => text_of(value).into(),
         // Numbers, truth values and bytes are displayed as in JSON.
-        other => serde_json::from_str(&name_of(&other)).unwrap_or_else(|_| name_of(&other).into()),
+        other => {
+            let text = text_of(other);
+            serde_json::from_str(&text).unwrap_or_else(|_| text.into())
+        }
     }
 }
 
