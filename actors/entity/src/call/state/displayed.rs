@@ -50,7 +50,9 @@ macro_rules! wide {
     ($($method:ident $visit:ident),+) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             match self {
-                Self::Key(text) | Self::Value(Value::String(text)) => visitor.$visit(text.parse().map_err(Error::custom)?),
+                Self::Key(text) | Self::Value(Value::String(text)) => {
+                    visitor.$visit(text.parse().map_err(Error::custom)?)
+                }
                 Self::Value(other) => other.$method(visitor),
             }
         }
