@@ -1,5 +1,6 @@
 //! Reads the JSON of [`super::shown`] back. That has each value in its stored form, such as a `Uuid` as its bytes. JSON
 //! has only texts as the keys of a map, so any other key is the text of its own JSON, as in `{"[1, 2]": true}`.
+//! A map with the key `None` is a list of pairs.
 
 use serde::de::value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, Error as _, IntoDeserializer, Visitor};
@@ -103,13 +104,24 @@ impl<'de> Deserializer<'de> for Displayed {
         }
     }
 
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.into_value() {
+            Value::Array(pairs) if !pairs.is_empty() => {
+                let pairs: Vec<(Value, Value)> = serde_json::from_value(Value::Array(pairs))?;
+                let pairs = pairs.into_iter().map(|(key, value)| (Self::Value(key), Self::Value(value)));
+                MapDeserializer::new(pairs).deserialize_any(visitor)
+            }
+            other => Self::Value(other).deserialize_any(visitor),
+        }
+    }
+
     wide!(deserialize_i128 visit_i128, deserialize_u128 visit_u128);
 
     parsed! {
         deserialize_bool() deserialize_f32() deserialize_f64() deserialize_bytes() deserialize_byte_buf()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64()
-        deserialize_seq() deserialize_map() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
+        deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&str, usize)
         deserialize_unit() deserialize_unit_struct(&str) deserialize_struct(&str, &[&str])
     }
 
@@ -177,8 +189,18 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_is_none_stays_apart_from_every_text() {
+        type Votes = Vec<BTreeMap<Option<String>, u8>>;
+        let votes: Votes = vec![[(None, 1), (Some("nil".into()), 2), (Some("null".into()), 3)].into()];
+
+        let json = shown(&encode_stored(&votes).unwrap()).to_string();
+        assert_eq!(given::<Votes>("state", json.as_bytes()).unwrap(), votes, "{json}");
+        assert_eq!(given::<Votes>("state", &exported(&votes).unwrap()).unwrap(), votes);
+    }
+
+    #[test]
     fn what_would_be_imported_as_another_value_is_not_exported() {
-        let error = exported(&BTreeMap::from([(None::<String>, 1)])).unwrap_err();
+        let error = exported(&BTreeMap::from([((1, 2), Some(f64::NAN))])).unwrap_err();
         assert!(error.to_string().contains("no JSON"), "{error}");
     }
 }

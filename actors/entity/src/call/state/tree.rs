@@ -63,7 +63,7 @@ pub(super) fn json_of(value: Value) -> serde_json::Value {
 
 /// Like [`json_of`], but it can be read back: 1.0 stays a float, and a key that has parts is valid JSON.
 pub(super) fn shown(value: Value) -> serde_json::Value {
-    json_with(value, |value| match value {
+    json_with(with_pairs_for_nil_keys(value), |value| match value {
         Value::F32(number) => format!("{number:?}"),
         Value::F64(number) => format!("{number:?}"),
         Value::Array(_) | Value::Map(_) if serde_json::from_str::<IgnoredAny>(&name_of(&value)).is_err() => {
@@ -71,6 +71,21 @@ pub(super) fn shown(value: Value) -> serde_json::Value {
         }
         _ => name_of(&value),
     })
+}
+
+/// Any text for the key `None` could also be the text in a `Some`, so a map with that key becomes a list of pairs.
+fn with_pairs_for_nil_keys(value: Value) -> Value {
+    match value {
+        Value::Array(elements) => elements.into_iter().map(with_pairs_for_nil_keys).collect(),
+        Value::Map(fields) if fields.iter().any(|(key, _)| key.is_nil()) => {
+            let pairs = fields.into_iter().map(|(key, value)| Value::Array(vec![key, value]));
+            with_pairs_for_nil_keys(pairs.collect())
+        }
+        Value::Map(fields) => {
+            Value::Map(fields.into_iter().map(|(key, value)| (key, with_pairs_for_nil_keys(value))).collect())
+        }
+        plain => plain,
+    }
 }
 
 /// `text_of` writes the keys of maps, and the values without parts.
