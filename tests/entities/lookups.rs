@@ -194,6 +194,9 @@ fn late_calls_do_not_bring_an_erased_key_back() {
         assert_eq!([customers.exists("ann").await, customers.exists("bob").await], [Ok(true), Ok(false)]);
         assert_eq!(customers.existing("ann").add(1).await, Ok(Some(7)));
 
+        let history = client.history("shop").await.unwrap().to_string();
+        assert!(history.contains("the key does not exist"), "{history}");
+
         // A repeat gets the first reply, although the key exists by now.
         customers.at("bob").add(2).await.unwrap();
         assert_eq!(customers.existing("bob").add(1).once("late").await, Ok(None));
@@ -205,6 +208,23 @@ fn late_calls_do_not_bring_an_erased_key_back() {
     test.call_at::<Customer, _>("ann", |ann, _| ann.add(1));
     test.call(|shop, context| shop.reward(context, vec!["ann".into(), "bob".into()]));
     assert_eq!(test.call(|shop, _| shop.notes()), ["ann true", "bob false"]);
+}
+
+#[test]
+fn a_closed_cluster_does_not_say_whether_a_key_exists() {
+    on_a_node(async |client| {
+        let customers = client.entities::<Customer>();
+        customers.at("ann").add(5).await.unwrap();
+
+        // Another site may have created or deleted any key since.
+        client.set_closed(true).await.unwrap();
+        for key in ["ann", "bob"] {
+            assert!(customers.exists(key).await.unwrap_err().to_string().contains("are closed"));
+        }
+
+        client.set_closed(false).await.unwrap();
+        assert_eq!([customers.exists("ann").await, customers.exists("bob").await], [Ok(true), Ok(false)]);
+    });
 }
 
 #[test]

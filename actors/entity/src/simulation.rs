@@ -7,12 +7,12 @@ mod upgrade;
 
 use crate::call::client::{Entities, Key};
 use crate::call::entity::Entity;
-use crate::call::protocol::Read;
+use crate::call::protocol::{ArchiveTask, Read};
 use crate::call::trace;
 use crate::error::{EntityError, panic_text};
 use crate::group::consensus::Consensus;
 use crate::group::leader::INTERRUPTS;
-use crate::group::operate::{indexes, keys, status};
+use crate::group::operate::{backup, indexes, keys, status};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
 use crate::store::jobs::StoredJob;
@@ -125,6 +125,12 @@ impl<E: Entity> Client<E> {
         let history: ringwork_server::operate::runs::KeyHistory =
             caller.read(group, Read::History(address)).await?;
         Ok(serde_json::json!(history))
+    }
+
+    /// Does what `entities close` does, or `entities open`.
+    #[doc(hidden)]
+    pub async fn set_closed(&self, is_closed: bool) -> Result<(), EntityError> {
+        backup::at_all(&self.entities.caller, ArchiveTask::Close(is_closed).into_task()).await.map(drop)
     }
 
     /// The names of the leader of a key and of its other voters.

@@ -3,7 +3,7 @@
 use crate::call::caller::{Caller, WITHIN};
 use crate::call::entity::{Entity, Message, Target, Value};
 use crate::call::inner_calls::{Begun, Digests, Origin};
-use crate::call::protocol::{Call, Guest, Identity, Purpose, Read, Task, Visit};
+use crate::call::protocol::{Call, EXISTS, Guest, Identity, Purpose, Task, Visit};
 use crate::call::state::for_digest;
 use crate::call::{encoding, existing};
 use crate::error::EntityError;
@@ -62,13 +62,7 @@ impl<E: Entity> Entities<E> {
 
     /// Whether a key has been written, and not been deleted since.
     pub async fn exists(&self, key: impl AsRef<str>) -> Result<bool, EntityError> {
-        let address = Address::new(E::NAME, key.as_ref().as_bytes())?;
-        let group = self.caller.layout().await?.group_of(&address);
-        let state: Option<Blob> = self.caller.read(group, Read::Row(Blob(address.state()))).await?;
-
-        // An `async` method that runs again may get another answer.
-        self.origin.as_ref().inspect(|origin| origin.note_read(&[state.is_some().into()]));
-        Ok(state.is_some())
+        self.key(key.as_ref()).request(EXISTS, false, Ok(Vec::new())).await
     }
 
     pub(crate) fn key(&self, key: &str) -> Key {

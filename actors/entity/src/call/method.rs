@@ -9,7 +9,7 @@ use crate::call::encoding::encode;
 use crate::call::entity::{Entity, Index, Message};
 use crate::call::flow::Workflow;
 use crate::call::growth::{self, NearLimit};
-use crate::call::protocol::{EVENTS, Guest, Replacement};
+use crate::call::protocol::{EVENTS, EXISTS, Guest, Replacement};
 use crate::call::{collection, inspect, state};
 use crate::error::{EntityError, panic_text};
 use crate::mutant::{Mutant, planted};
@@ -183,6 +183,16 @@ impl Method {
     pub(crate) const fn events(allow: &'static Allow) -> Self {
         Self { allow, ..Self::built_in(EVENTS, false, |_| Box::pin(async { Ok(Outcome::default()) })) }
     }
+
+    /// Replies whether a key of any entity has a state.
+    pub(crate) const EXISTS: Self = {
+        let begin = |Input { stored, .. }| -> Running {
+            Box::pin(
+                async move { Ok(Outcome { reply: encode(&stored.is_some())?.into(), ..Outcome::default() }) },
+            )
+        };
+        Self::built_in(EXISTS, false, begin)
+    };
 
     /// Deletes a key of any entity, without reading its state.
     pub(crate) const DELETE: Self = {

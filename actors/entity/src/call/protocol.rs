@@ -22,6 +22,8 @@ pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(2);
 
 /// The method of a subscription to events. Its argument is the id after which they follow.
 pub(crate) const EVENTS: &str = "\0events";
+/// Asks whether a key exists. It is a call and no [`Read`], so that a standby or a closed cluster refuses it.
+pub(crate) const EXISTS: &str = "\0exists";
 
 /// What [`Fault::ReceiptExpired`] means for a message.
 pub(crate) const TOO_OLD: &str = "it is too old to tell whether it has been delivered";

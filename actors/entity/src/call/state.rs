@@ -8,6 +8,7 @@ mod unknown;
 
 use crate::call::encoding::{NAMED_PREFIX, encode_stored as encode, named};
 use crate::call::entity::{Entity, Value};
+use crate::call::existing::ABSENT;
 use crate::call::growth;
 use crate::error::EntityError;
 use displayed::Displayed;
@@ -152,6 +153,10 @@ pub(crate) fn exported<T: Value>(state: &T) -> Result<Vec<u8>, EntityError> {
 
 /// For operators: all stored fields as JSON, also those that no version reads. Other encodings are shown as a text.
 pub(crate) fn shown(stored: &[u8]) -> serde_json::Value {
+    if stored.starts_with(ABSENT) {
+        return "the key does not exist".into();
+    }
+
     let (_, encoded) = split(stored);
     value::read_for_display(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::shown)
 }

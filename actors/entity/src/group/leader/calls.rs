@@ -13,7 +13,7 @@ use crate::call::growth;
 use crate::call::inner_calls::{Origin, Rows};
 use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, PUT, SET};
 use crate::call::method::{MIGRATE, REPAIR_ELEMENT, is_repair};
-use crate::call::protocol::{Answer, Call, EVENTS, Fault, Identity, ReplyTo};
+use crate::call::protocol::{Answer, Call, EVENTS, EXISTS, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
@@ -100,6 +100,7 @@ impl Leader {
             DELETE => Some(&Method::DELETE),
             ELEMENTS => Some(kind.map_or(&Method::ELEMENTS, |kind| &kind.elements)),
             EVENTS => kind.map(|kind| &kind.events),
+            EXISTS => Some(&Method::EXISTS),
             MIGRATE => kind.map(|kind| &kind.migrate),
             REPAIR_ELEMENT => kind.map(|kind| &kind.repair_element),
             PUT => kind.map(|kind| &kind.put),
