@@ -1,7 +1,7 @@
 //! Conversions of elements in unit tests and under faults, `entities check`, and rehearsals with a real backup.
 
 use crate::deploys::{FIRST, SECOND, first_node, lines_of, post, wait_for_run};
-use crate::nodes::{LEDGER, run};
+use crate::nodes::{LEDGER, launch, run};
 use crate::seeds::chosen;
 use crate::tickets::{Work, first, second};
 use ringwork::entities::*;
@@ -9,7 +9,9 @@ use ringwork::node::NodeBuilder;
 use ringwork::simulation::{Client, Rehearsal, simulate_upgrade};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A version of an entity with two logs of one type. Only the first one is ever converted.
@@ -196,6 +198,39 @@ fn backup_with_a_run() -> tempfile::TempDir {
 
     run(&node, &format!("backup {}/backups", directory.path().display())).unwrap();
     directory
+}
+
+/// The largest file below a directory.
+fn largest_file(directory: &Path) -> Option<(u64, PathBuf)> {
+    let of_entry = |entry: fs::DirEntry| match entry.metadata().unwrap() {
+        folder if folder.is_dir() => largest_file(&entry.path()),
+        file => Some((file.len(), entry.path())),
+    };
+    fs::read_dir(directory).unwrap().flatten().filter_map(of_entry).max()
+}
+
+#[test]
+fn the_check_warns_of_elements_that_a_damaged_disk_has_lost() {
+    let (directory, node) = first_node();
+    for _ in 0..4 {
+        post(&node, "/shows/a/sell", json!({ "count": 5000 }));
+    }
+    run(&node, "compact").unwrap();
+    node.stop();
+
+    let (bytes, table) = largest_file(&directory.path().join("data/store/keyspaces")).unwrap();
+    let mut content = fs::read(&table).unwrap();
+    content[bytes as usize / 2] ^= 0x20;
+    fs::write(table, content).unwrap();
+
+    let launch = launch(directory.path()).variable("LEDGER_VERSION", FIRST);
+    let node = launch.flag("--accept-loss").attempt().unwrap();
+    let recovery = run(&node, "entities recover --yes").unwrap();
+    assert!(recovery.contains("restarts from"), "{recovery}");
+
+    let (_, report) = check(FIRST, &["--node", &node.url()]);
+    assert_eq!(report["warnings"][0]["place"], "collection sales", "{report}");
+    assert!(report["warnings"][0]["detail"].as_str().unwrap().contains("it counts 20000"), "{report}");
 }
 
 #[test]

@@ -326,7 +326,13 @@ impl Reader<'_> {
 
         let id = record.generation.map(|generation| rows_id(group, generation));
         let lacks_rows = id.as_ref().is_some_and(|id| !self.unused.remove(id));
-        let rows = id.map(|id| Table::open(&*self.local.node.store, &id)).transpose()?;
+        let store = &*self.local.node.store;
+        let rows = id.as_ref().map(|id| Table::open(store, id)).transpose()?;
+
+        // The node reports the damage that its start has found before any worker has a group, and again only later.
+        if let (Some(id), Some(rows), Some(integrity)) = (&id, &rows, store.integrity()) {
+            rows.set_damaged(integrity.damaged().contains_key(id));
+        }
 
         let seed = self.local.random();
         let (mut replica, failure) = if is_record_lost {

@@ -118,6 +118,27 @@ impl Survey {
         has_no_rows || self.leader().is_none() && !may_come_back
     }
 
+    /// See [`EntityGroup::state`].
+    fn state(&self, config: &Config) -> &'static str {
+        let voters = || config.all().filter(|(id, _)| config.is_voter(*id));
+        let nodes = BTreeSet::from_iter(voters().map(|(_, node)| node));
+        let is_any_missing = voters().any(|(id, node)| !self.has(id, node));
+        let needs_copy = |node| self.replicas.get(&node).is_some_and(|replica| replica.needs_copy);
+
+        match config.spare_voters(|id, node| self.has(id, node)) {
+            _ if self.is_lost() => "lost",
+            None => "no majority",
+            // With damaged rows it serves no call, and only waits to pass its leadership on.
+            _ if self.leader().is_none_or(needs_copy) => "no leader",
+            Some(0) if is_any_missing => "at risk",
+            _ if voters().any(|(_, node)| needs_copy(node)) => "healing",
+            _ if config.all().count() != nodes.len() || nodes != self.intended.iter().copied().collect() => {
+                "moving"
+            }
+            _ => "ok",
+        }
+    }
+
     fn shown(&self, caller: &Caller) -> EntityGroup {
         let (config, last) =
             self.best().map_or((Config::default(), 0), |(_, best)| (best.config.clone(), best.last.index));
@@ -126,26 +147,12 @@ impl Survey {
         let missing =
             BTreeSet::from_iter(voters().filter(|(id, node)| !self.has(*id, *node)).map(|(_, node)| node));
 
-        let state = match config.spare_voters(|id, node| self.has(id, node)) {
-            _ if self.is_lost() => "lost",
-            None => "no majority",
-            _ if self.leader().is_none() => "no leader",
-            Some(0) if !missing.is_empty() => "at risk",
-            _ if voters().any(|(_, node)| self.replicas.get(&node).is_some_and(|it| it.needs_copy)) => {
-                "healing"
-            }
-            _ if config.all().count() != nodes.len() || nodes != self.intended.iter().copied().collect() => {
-                "moving"
-            }
-            _ => "ok",
-        };
-
         let name = |node| caller.names(&[node]);
         let names =
             |nodes: BTreeSet<NodeId>| Vec::from_iter(BTreeSet::from_iter(nodes.into_iter().map(name)));
         EntityGroup {
             group: self.group,
-            state: state.to_owned(),
+            state: self.state(&config).to_owned(),
             leader: self.leader().map(name),
             term: self.term(),
             voters: names(nodes),
@@ -235,4 +242,38 @@ pub(crate) async fn recover(local: &NodeState, is_dry: bool) -> Result<Vec<Recov
     join_all(recoveries).await.into_iter().collect::<Result<(), _>>()?;
     let from = |survey: &Survey| survey.best().map(|(node, _)| caller.names(&[*node]));
     Ok(surveys.iter().map(|survey| RecoveredGroup { group: survey.group, from: from(survey) }).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first of three voters leads. Each one says whether it needs a copy, or does not answer.
+    fn state(needs_copy: [Option<bool>; 3]) -> &'static str {
+        let nodes = [1, 2, 3].map(|number| NodeId([number; 16]));
+        let config = Config { voters: (1..).zip(nodes).collect(), ..Config::default() };
+        let (replicas, silent, rows) = Default::default();
+        let mut survey = Survey { group: 0, intended: nodes.into(), replicas, silent, rows };
+
+        for ((id, node), needs_copy) in (1..).zip(nodes).zip(needs_copy) {
+            let Some(needs_copy) = needs_copy else {
+                survey.silent.push(node);
+                continue;
+            };
+            let (last, missing) = Default::default();
+            let (leader, config) = (Some(nodes[0]), config.clone());
+            survey
+                .replicas
+                .insert(node, ReplicaStatus { id, term: 1, leader, last, config, needs_copy, missing });
+        }
+        survey.state(&config)
+    }
+
+    #[test]
+    fn a_damaged_leader_counts_as_none() {
+        assert_eq!(state([Some(false), Some(false), Some(false)]), "ok");
+        assert_eq!(state([Some(false), Some(false), Some(true)]), "healing");
+        assert_eq!(state([Some(false), Some(false), None]), "at risk");
+        assert_eq!(state([Some(true), Some(false), None]), "no leader");
+    }
 }

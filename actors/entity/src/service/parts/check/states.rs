@@ -164,19 +164,21 @@ impl<'a> States<'a> {
     ) -> Result<Option<Difference>, CliError> {
         let first_lost = OnceCell::new();
         let fields = OnceCell::new();
+        let place = |collection: &Untyped| {
+            let fields = fields.get_or_init(|| inspect::collections(&state::shown(&key.state), ""));
+            let field = fields.iter().find(|(_, handle)| handle.id == collection.handle().id);
+            format!("collection {}", field.map_or("", |(field, _)| field))
+        };
+
+        let mut found = BTreeMap::new();
         let mut check = |collection: &Untyped, name: &[u8], stored: &[u8]| {
             report.checked.elements += 1;
+            *found.entry(collection.handle().id).or_default() += 1;
             let checked = collection.check(name, stored);
             if let Ok(Some(lost)) = checked {
                 first_lost.get_or_init(|| lost);
             } else if let Err(why) = checked {
-                let fields = fields.get_or_init(|| inspect::collections(&state::shown(&key.state), ""));
-                let field = fields.iter().find(|(_, handle)| handle.id == collection.handle().id);
-                report.error(
-                    &key.address,
-                    &format!("collection {}", field.map_or("", |(field, _)| field)),
-                    why,
-                );
+                report.error(&key.address, &place(collection), why);
             }
         };
         for collection in collections {
@@ -187,13 +189,25 @@ impl<'a> States<'a> {
         }
 
         // The rest is read once more, and not kept.
-        let Some(first) = unloaded else { return Ok(first_lost.into_inner()) };
-        let prefix = key.address.rows_of(ELEMENT);
-        let mut rest = Keys::of(self.rows.extract);
-        while let Some((row, stored)) = rest.take(&prefix, false)? {
-            let (id, name) = split_element(&row, &prefix);
-            if let Some(collection) = collections.iter().find(|it| row >= *first && it.handle().id == id) {
-                check(collection, name, &stored);
+        if let Some(first) = unloaded {
+            let prefix = key.address.rows_of(ELEMENT);
+            let mut rest = Keys::of(self.rows.extract);
+            while let Some((row, stored)) = rest.take(&prefix, false)? {
+                let (id, name) = split_element(&row, &prefix);
+                if let Some(collection) = collections.iter().find(|it| row >= *first && it.handle().id == id)
+                {
+                    check(collection, name, &stored);
+                }
+            }
+        }
+
+        // Each element is a row of its own, so a recovery from damaged files can keep a state and lose some of them.
+        for collection in collections {
+            let Handle { id, count, .. } = collection.handle();
+            let found: u64 = found.get(&id).copied().unwrap_or_default();
+            if found < count {
+                let why = format!("it counts {count} elements, but only {found} are stored; restore the key");
+                report.warn(&key.address, &place(collection), why);
             }
         }
         Ok(first_lost.into_inner())
