@@ -9,8 +9,9 @@ use ringwork_core::module::store::KeyRange;
 use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::Wire;
 use ringwork_core::wire::blob::Blob;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ops::Bound;
+use std::sync::Arc;
 
 pub(crate) const KEY_BYTES_MAX: usize = 1024;
 
@@ -75,17 +76,46 @@ pub(crate) struct Collections {
 
 impl Wire for Collections {}
 
-/// The name of an entity, a zero byte, and a key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct Address(Blob);
+/// The name of an entity, a zero byte, and a key. Each call asks for the parts many times, so they are found once.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Address {
+    text: Arc<str>,
+    name_bytes: usize,
+}
+
+/// The encoding is released: it is that of a [`Blob`].
+impl Serialize for Address {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.bytes())
+    }
+}
+
+impl<'de> Deserialize<'de> for Address {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = Blob::deserialize(deserializer)?;
+        Self::parse(&bytes).ok_or_else(|| serde::de::Error::custom("this is no address of an entity's key"))
+    }
+}
 
 impl Address {
     pub(crate) fn new(entity: &str, key: &[u8]) -> Result<Self, EntityError> {
-        if key.is_empty() || std::str::from_utf8(key).is_err() {
+        let Some(key) = std::str::from_utf8(key).ok().filter(|key| !key.is_empty()) else {
             return Err(EntityError::Wrong("a key is a text that is not empty".to_owned()));
-        }
+        };
         EntityError::limit("bytes in a key", key.len(), KEY_BYTES_MAX)?;
-        Ok(Self([entity.as_bytes(), &[0], key].concat().into()))
+
+        // An operator can write any name, and it has to be split as it will be at the leader.
+        let name_bytes = entity.bytes().position(|byte| byte == 0).unwrap_or(entity.len());
+        Ok(Self { text: [entity, "\0", key].concat().into(), name_bytes })
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let name_bytes = bytes.iter().position(|byte| *byte == 0)?;
+        Some(Self { text: std::str::from_utf8(bytes).ok()?.into(), name_bytes })
+    }
+
+    fn bytes(&self) -> &[u8] {
+        self.text.as_bytes()
     }
 
     /// Whose row this is; `None` for rows of the whole group.
@@ -104,22 +134,19 @@ impl Address {
             }
             _ => return None,
         };
-        Some(Self(address.into()))
+        Self::parse(address)
     }
 
     pub(crate) fn parts(&self) -> (&str, &str) {
-        // Each call asks many times. Names are short, so this loop is several times faster than `split_once`.
-        let text = std::str::from_utf8(&self.0).unwrap_or_default();
-        let name_bytes = text.bytes().position(|byte| byte == 0);
-        name_bytes.map(|end| (&text[..end], &text[end + 1..])).unwrap_or_default()
+        (self.entity(), self.key())
     }
 
     pub(crate) fn entity(&self) -> &str {
-        self.parts().0
+        &self.text[..self.name_bytes]
     }
 
     pub(crate) fn key(&self) -> &str {
-        self.parts().1
+        &self.text[self.name_bytes + 1..]
     }
 
     pub(crate) fn hash(&self) -> KeyHash {
@@ -129,27 +156,27 @@ impl Address {
 
     /// Names the key in the feed of changes. Equal ones only cause a needless read.
     pub(crate) fn short_hash(&self) -> u32 {
-        xxhash_rust::xxh3::xxh3_64(&self.0) as u32
+        xxhash_rust::xxh3::xxh3_64(self.bytes()) as u32
     }
 
     fn row(&self, kind: u8, rest: [&[u8]; 2]) -> Bytes {
-        join(&[&[kind], &(self.0.len() as u16).to_be_bytes(), &self.0, rest[0], rest[1]])
+        join(&[&[kind], &(self.text.len() as u16).to_be_bytes(), self.bytes(), rest[0], rest[1]])
     }
 
     pub(crate) fn state(&self) -> Bytes {
-        join(&[&[STATE], &self.0])
+        join(&[&[STATE], self.bytes()])
     }
 
     pub(crate) fn runs(&self) -> Bytes {
-        join(&[&[RUNS], &self.0])
+        join(&[&[RUNS], self.bytes()])
     }
 
     pub(crate) fn stuck(&self) -> Bytes {
-        join(&[&[STUCK], &self.0])
+        join(&[&[STUCK], self.bytes()])
     }
 
     pub(crate) fn newest_event(&self) -> Bytes {
-        join(&[&[NEWEST_EVENT], &self.0])
+        join(&[&[NEWEST_EVENT], self.bytes()])
     }
 
     pub(crate) fn event(&self, id: u64) -> Bytes {
@@ -188,7 +215,7 @@ impl Address {
     }
 
     pub(crate) fn collections(&self) -> Bytes {
-        join(&[&[COLLECTIONS], &self.0])
+        join(&[&[COLLECTIONS], self.bytes()])
     }
 
     pub(crate) fn element(&self, collection: u64, key: &[u8]) -> Bytes {
@@ -246,7 +273,7 @@ impl Address {
     }
 
     pub(crate) fn message_receipt(&self, id: CallId) -> Bytes {
-        join(&[&[MESSAGE_RECEIPT], &id.ordered(), &self.0])
+        join(&[&[MESSAGE_RECEIPT], &id.ordered(), self.bytes()])
     }
 }
 
@@ -345,5 +372,19 @@ mod tests {
         assert!(rows.iter().all(|row| Address::of_row(row).as_ref() == Some(&address)));
         assert!(rows.iter().all(|row| backed_up(Bytes::new()).contains(row)));
         assert_eq!(Address::of_row(&call_receipt(id)), None);
+    }
+
+    #[test]
+    fn an_address_is_encoded_as_its_bytes() {
+        use ringwork_core::wire::codec::{decode, encode};
+
+        let encoded = |bytes: &[u8]| encode(&Blob::from(bytes)).unwrap();
+        let address = Address::new("rooms", "é\0a".as_bytes()).unwrap();
+        assert_eq!(encode(&address).unwrap(), encoded("rooms\0é\0a".as_bytes()));
+        assert_eq!(decode::<Address>(&encode(&address).unwrap()).unwrap().parts(), ("rooms", "é\0a"));
+
+        for wrong in [&b"rooms"[..], b"rooms\0\xff"] {
+            assert!(decode::<Address>(&encoded(wrong)).is_err());
+        }
     }
 }
