@@ -457,7 +457,7 @@ spec:
             matchLabels: {app: ringwork}
       containers:
         - name: ringwork
-          image: "ringwork:0.3.0"
+          image: "ringwork:0.4.0"
           command: [ringwork, start]
           env:
             - name: POD
@@ -553,7 +553,7 @@ spec:
           restartPolicy: OnFailure
           containers:
             - name: backup
-              image: "ringwork:0.3.0"
+              image: "ringwork:0.4.0"
               command:
                 - ringwork
                 - backup

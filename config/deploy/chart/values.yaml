@@ -1,5 +1,5 @@
 # The image, as the Dockerfile builds it. A new tag starts a rolling update.
-image: "ringwork:0.3.0"
+image: "ringwork:0.4.0"
 imagePullSecrets: []
 
 # The Secret with the files of the directory `secret`. Empty for the name of the release.
