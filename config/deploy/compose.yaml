@@ -62,6 +62,7 @@ services:
     volumes: ["n3:/var/lib/ringwork"]
 
   # Copy this volume to another machine: it does not survive the loss of this one.
+  # Another path for the backups needs a volume, too. Files outside of one are lost with the container.
   backup:
     <<: *program
     entrypoint: [sh, -c, "ringwork backup /var/lib/ringwork/backups && sleep 1d"]

@@ -25,18 +25,21 @@ spec:
       volumeMounts:
         - {name: secret, mountPath: /etc/ringwork/secret, readOnly: true}
         - {name: tmp, mountPath: /tmp}
-        {{- if not .Values.backup.target }}
+        {{- if not (include "backupIsInS3" .) }}
         - {name: backup, mountPath: /var/lib/ringwork}
         {{- end }}
   volumes:
     {{- include "secretVolume" (list . "authority.pem" "backup-token") | nindent 4 }}
     - {name: tmp, emptyDir: {}}
-    {{- if not .Values.backup.target }}
+    {{- if not (include "backupIsInS3" .) }}
     - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}-backup}}
     {{- end }}
 {{- end }}
 
 {{- if .Values.backup.enabled }}
+{{- if and .Values.backup.target (not (include "backupIsInS3" .)) }}
+{{- include "requireOnVolume" (list "backup.target" .Values.backup.target) }}
+{{- end }}
 {{- $name := .Release.Name }}
 apiVersion: batch/v1
 kind: CronJob
@@ -49,7 +52,7 @@ spec:
     spec:
       template:
         {{- include "backup" . | nindent 8 }}
-{{- if not .Values.backup.target }}
+{{- if not (include "backupIsInS3" .) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -2,6 +2,16 @@
 {{- if lt (int .Values.replicas) (int .Values.expectedNodes) }}
 {{- fail "replicas must not be below expectedNodes" }}
 {{- end }}
+{{- range $key, $value := .Values.settings }}
+{{- if eq ($key | replace "." "__" | upper) "NODE__DATA_DIR" }}
+{{- include "requireOnVolume" (list "settings.node.data_dir" $value) }}
+{{- end }}
+{{- end }}
+{{- range .Values.env }}
+{{- if and (eq (toString .name) "RINGWORK__NODE__DATA_DIR") .value }}
+{{- include "requireOnVolume" (list .name .value) }}
+{{- end }}
+{{- end }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $hostNames := concat (list $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service)) .Values.hostNames }}
 apiVersion: apps/v1

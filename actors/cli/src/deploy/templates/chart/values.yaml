@@ -45,7 +45,8 @@ stopDelaySeconds: 10
 
 backup:
   enabled: true
-  # Empty for a volume. s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env`.
+  # Empty for a persistent volume. A path must be on that volume, which is at /var/lib/@NAME@.
+  # s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env`.
   target: ""
   env: []
   size: 50Gi

@@ -10,6 +10,16 @@
 {{- join "," $all }}
 {{- end }}
 
+{{/* Fails unless a path is on the pod's persistent volume: (list NAME_OF_THE_VALUE PATH). */}}
+{{- define "requireOnVolume" }}
+{{- if not (hasPrefix "/var/lib/@NAME@/" (printf "%s/" (clean (toString (last .))))) }}
+{{- fail (printf "%s is %q, where the files would be lost with the pod; the persistent volume is at /var/lib/@NAME@" (first .) (toString (last .))) }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if the backups go to a bucket. Otherwise they need a volume. */}}
+{{- define "backupIsInS3" }}{{ if hasPrefix "s3://" (.Values.backup.target | default "" | trim | lower) }}true{{ end }}{{ end }}
+
 {{/* What all pods have in common. It satisfies the restricted level of the Pod Security Standards. */}}
 {{- define "pod" -}}
 automountServiceAccountToken: false

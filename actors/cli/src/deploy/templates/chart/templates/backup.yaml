@@ -29,18 +29,21 @@ spec:
       volumeMounts:
         - {name: secret, mountPath: /etc/@NAME@/secret, readOnly: true}
         - {name: tmp, mountPath: /tmp}
-        {{- if not .Values.backup.target }}
+        {{- if not (include "backupIsInS3" .) }}
         - {name: backup, mountPath: /var/lib/@NAME@}
         {{- end }}
   volumes:
     {{- include "secretVolume" (list . "authority.pem" "backup-token") | nindent 4 }}
     - {name: tmp, emptyDir: {}}
-    {{- if not .Values.backup.target }}
+    {{- if not (include "backupIsInS3" .) }}
     - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}-backup}}
     {{- end }}
 {{- end }}
 
 {{- if .Values.backup.enabled }}
+{{- if and .Values.backup.target (not (include "backupIsInS3" .)) }}
+{{- include "requireOnVolume" (list "backup.target" .Values.backup.target) }}
+{{- end }}
 {{- $name := .Release.Name }}
 apiVersion: apps/v1 #?entities
 kind: Deployment #?entities
@@ -62,7 +65,7 @@ spec:
     spec: #?!entities
       template: #?!entities
         {{- include "backup" . | nindent 8 }} #?!entities
-{{- if not .Values.backup.target }}
+{{- if not (include "backupIsInS3" .) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -1,0 +1,116 @@
+#!/usr/bin/env python3
+"""Checks the files of `deploy` without an orchestrator.
+
+    tests/drills/deploy_files.py PROGRAM [image] [chart]
+
+image   the build command of the Dockerfile compiles the checkout that it is given, whatever the cache holds. Needs cargo
+chart   with any values that the chart accepts, data and backups outlive their pods. Needs helm
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+
+from nodes import require
+
+MANIFEST = """
+[package]
+name = "{name}"
+edition = "2024"
+
+[dependencies]
+library = {{ path = "vendor/library" }}
+
+[features]
+s3 = []
+otel = []
+
+[profile.dist]
+inherits = "release"
+
+[workspace]
+exclude = ["vendor"]
+"""
+LONG_AGO_SECONDS = 1_000_000_000
+
+
+def write_checkout(source: Path, name: str, release: str) -> None:
+    """As Docker's COPY does, this leaves the files with the times that they had in the checkout."""
+    files = {
+        "Cargo.toml": MANIFEST.format(name=name),
+        "src/main.rs": f'fn main() {{ print!("{release} {{}}", library::RELEASE) }}',
+        "vendor/library/Cargo.toml": '[package]\nname = "library"\nedition = "2024"\n',
+        "vendor/library/src/lib.rs": f'pub const RELEASE: &str = "{release}";',
+    }
+    for path, text in files.items():
+        (source / path).parent.mkdir(parents=True, exist_ok=True)
+        (source / path).write_text(text)
+        os.utime(source / path, (LONG_AGO_SECONDS, LONG_AGO_SECONDS))
+
+
+def image(deploy: Path, name: str) -> None:
+    dockerfile = (deploy / "Dockerfile").read_text().replace("\\\n", " ")
+    [step] = re.findall(r"^RUN (.*cargo build.*)", dockerfile, re.MULTILINE)
+    command = re.sub(r"--mount=\S+", "", step).replace(f" /{name}", f" ../{name}")
+
+    source = deploy.parent / "source"
+    environment = {key: value for key, value in os.environ.items() if key != "CARGO_TARGET_DIR"}
+    for release in "newer", "hotfix":
+        write_checkout(source, name, release)
+        subprocess.run(f"cargo generate-lockfile --offline && {command}", shell=True, cwd=source, env=environment, check=True)
+
+        printed = subprocess.check_output([deploy.parent / name], text=True)
+        require(printed == f"{release} {release}", f"the image of {release} has the code of: {printed}")
+
+    require(all("sharing=locked" in mount for mount in re.findall(r"--mount=\S+", step)), "two builds can use a cache at once")
+    print("each checkout gets its own code")
+
+
+def chart(deploy: Path, name: str) -> None:
+    def render(*values: str) -> subprocess.CompletedProcess[str]:
+        flags = [f"--set={value}" for value in values]
+        command = ["helm", "template", "test", str(deploy / "chart"), "--kube-version=1.34.0", *flags]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    volume = f"/var/lib/{name}"
+    parts_of_claim = ["\nkind: PersistentVolumeClaim", "claimName: test-backup", f"{{name: backup, mountPath: {volume}}}"]
+    for target, has_claim in {"": True, volume: True, f"{volume}/own/": True, "s3://b/p": False, "S3://b/p": False}.items():
+        rendered = render(f"backup.target={target}")
+        require(not rendered.returncode, f"the target {target!r} is refused: {rendered.stderr}")
+        require(all((part in rendered.stdout) == has_claim for part in parts_of_claim), f"wrong volumes for {target!r}")
+
+    for path in "/tmp/files", "/files", "files", f"{volume}-2", f"{volume}/../files", "s3:/bucket":
+        for values in (
+            [f"backup.target={path}"],
+            [rf"settings.node\.data_dir={path}"],
+            ["env[0].name=RINGWORK__NODE__DATA_DIR", f"env[0].value={path}"],
+        ):
+            require("would be lost with the pod" in render(*values).stderr, f"the chart accepts {values}")
+
+    for values in [rf"settings.node\.data_dir={volume}/own"], ["backup.enabled=false", "backup.target=/files"]:
+        require(not render(*values).returncode, f"the chart refuses {values}")
+    print("data and backups are on a claim or in a bucket")
+
+
+def main() -> None:
+    parts = {"image": image, "chart": chart}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=Path)
+    parser.add_argument("parts", nargs="*", default=list(parts))
+    arguments = parser.parse_args()
+    if not set(arguments.parts) <= set(parts):
+        parser.error(f"the parts are {' and '.join(parts)}")
+
+    program = arguments.program.resolve()
+    name = subprocess.check_output([program, "--version"], text=True).split()[0]
+    with tempfile.TemporaryDirectory(prefix="deploy-files-") as directory:
+        subprocess.run([program, "deploy", "kubernetes", "--image=test:1"], cwd=directory, stdout=subprocess.DEVNULL, check=True)
+        for part in arguments.parts:
+            parts[part](Path(directory) / "deploy", name)
+
+
+if __name__ == "__main__":
+    main()
