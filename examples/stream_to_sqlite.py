@@ -11,17 +11,32 @@ import hmac
 import json
 import sqlite3
 import ssl
+import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 BODY_BYTES_MAX = 512 * 1024 * 1024
+COLUMNS = {"objects": ["key", "part", "value", "content_type"], "versions": ["item", "version"]}
 SCHEMA = """
     pragma journal_mode = wal;
-    create table if not exists objects (key, part, value, content_type, primary key (key, part));
-    create table if not exists versions (item primary key, version);
+    begin;
+    create table objects (key, part, value, content_type, primary key (key, part));
+    create table versions (item primary key, version);
+    commit;
 """
+
+
+def create_tables(database: sqlite3.Connection) -> None:
+    """Existing tables are those of an earlier run only if both are there with their columns."""
+    found = {table: [column[1] for column in database.execute(f"pragma table_info({table})")] for table in COLUMNS}
+    taken = [table for table, columns in found.items() if columns]
+
+    if not taken:
+        database.executescript(SCHEMA)
+    elif found != COLUMNS:
+        sys.exit(f"error: the database has tables that this script has not created: {', '.join(taken)}; name another file")
 
 
 def data(field: str | dict[str, str]) -> str | bytes:
@@ -60,7 +75,7 @@ def main() -> None:
     wanted = ("kv", options.type, options.bucket)
     lock = threading.Lock()
     database = sqlite3.connect(options.database, check_same_thread=False)
-    database.executescript(SCHEMA)
+    create_tables(database)
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"

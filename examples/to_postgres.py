@@ -8,6 +8,9 @@ The table `entities` has the states, `messages` the messages under way, and `mar
     select (select sum((state->'cents')::numeric) from entities)
          + (select coalesce(sum((arguments->'cents')::numeric), 0) from messages), at from mark;
 
+It creates these tables in the current schema, and refuses to start if others have their names. To use another schema,
+create it and set PGOPTIONS=--search_path=SCHEMA.
+
 It needs psql, which reads the usual PG* variables. It is safe to kill, and exits after any error, so run it as a service
 that is restarted. To copy everything again, as after a change of the options, stop it and run `delete from mark`.
 """
@@ -25,15 +28,44 @@ SETUP = b"""
 set client_encoding = utf8;
 set client_min_messages = warning;
 
-do $$ begin
+do $$
+declare
+    taken_names text;
+    own_tables bigint;
+begin
+    if current_schema is null then
+        raise 'no schema of the search path exists: %', current_setting('search_path');
+    end if;
+    -- From here on, no name can refer to a table in another schema.
+    perform set_config('search_path', quote_ident(current_schema), false);
+
     if not pg_try_advisory_lock(hashtext('to_postgres ' || current_schema)) then
         raise 'another to_postgres.py is writing these tables';
     end if;
-end $$;
 
-create table if not exists entities (entity text, key text, version bigint, state jsonb, primary key (entity, key));
-create table if not exists messages (id text primary key, sender jsonb, receiver jsonb, method text, arguments jsonb);
-create table if not exists mark (mark text, at timestamptz);
+    -- The tables are those of an earlier run only if all three exist with these columns. Users may have added more.
+    select string_agg(name, ', ' order by name), count(*) filter (where relkind in ('r', 'p') and starts_with(actual, expected))
+    into taken_names, own_tables
+    from (values
+        ('entities', 'entity text, key text, version bigint, state jsonb, '),
+        ('messages', 'id text, sender jsonb, receiver jsonb, method text, arguments jsonb, '),
+        ('mark', 'mark text, at timestamp with time zone, ')
+    ) tables (name, expected)
+    join pg_class on pg_class.oid = to_regclass(name)
+    cross join lateral (
+        select string_agg(format('%s %s, ', attname, atttypid::regtype), '' order by attnum) as actual
+        from pg_attribute where attrelid = pg_class.oid and attnum > 0 and not attisdropped
+    ) columns;
+
+    if taken_names is null then
+        create table entities (entity text, key text, version bigint, state jsonb, primary key (entity, key));
+        create table messages (id text primary key, sender jsonb, receiver jsonb, method text, arguments jsonb);
+        create table mark (mark text, at timestamptz);
+    elsif own_tables < 3 then
+        raise 'the schema % already has tables that are not a copy by to_postgres.py: %', current_schema, taken_names
+            using hint = 'Nothing was changed. Create another schema, and set PGOPTIONS=--search_path=SCHEMA.';
+    end if;
+end $$;
 
 create function pg_temp.apply() returns trigger language plpgsql as $$
 declare

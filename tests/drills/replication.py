@@ -19,6 +19,7 @@ import select
 import sqlite3
 import ssl
 import struct
+import subprocess
 import sys
 import time
 from collections import Counter, deque
@@ -43,6 +44,7 @@ from nodes import (
 )
 
 PORT, CLIENTS, PATIENCE_SECONDS = 8098, 8, 300
+SQLITE_EXAMPLE = Path(__file__).resolve().parents[2] / "examples/stream_to_sqlite.py"
 DELAY_SECONDS, LOSS = 0.08, 0.01
 DATATYPES = ("counter", "set", "gset", "hll", "map")
 BEGUN = time.monotonic()
@@ -393,13 +395,26 @@ def move(drill: Drill) -> None:
     say(f"none of {sum(client.requests for client in clients)} requests has failed, and nothing is lost")
 
 
+def check_foreign_table_is_refused(drill: Drill) -> None:
+    database = drill.directory / "foreign.db"
+    with closing(sqlite3.connect(database)) as connection:
+        connection.executescript("create table objects (key, name, size, owner); insert into objects values ('a', 1, 2, 3)")
+    before = database.read_bytes()
+
+    command = [sys.executable, str(SQLITE_EXAMPLE), "b", str(database), "--port", "0"]
+    printed = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False).stderr
+    require("has not created: objects" in printed and database.read_bytes() == before, f"a foreign table is used: {printed}")
+
+
 def stream(drill: Drill) -> None:
+    check_foreign_table_is_refused(drill)
+
     site = Site(drill, "site", 12)
     token = site.define()
     clients = [Client(f"c{number}", site, token) for number in range(CLIENTS)]
 
     database, login = str(drill.directory / "b.db"), ["--token-file", str(site.token_file)]
-    example = [sys.executable, str(Path(__file__).resolve().parents[2] / "examples/stream_to_sqlite.py"), "b", database]
+    example = [sys.executable, str(SQLITE_EXAMPLE), "b", database]
     example += [*login, "--host", f"{site.network}.4", "--port", str(PORT)]
     example += ["--tls", *(str(site.certificates / site.spare.name / file) for file in ("certificate.pem", "key.pem"))]
     receiver = drill.spawn(example, drill.directory / "receiver.log")

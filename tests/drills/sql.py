@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Copies a bank into a real PostgreSQL with examples/to_postgres.py. `bank` is examples/bank.rs.
 
+tables     the example changes no table that it has not created, and continues in those of earlier releases
 lines      a scripted export gives the example odd texts, resets, and cuts that break off
 transfers  the exporter, the example and nodes are killed under load, and every query must find the same sum
 """
@@ -30,6 +31,11 @@ EXAMPLE = Path(__file__).resolve().parents[2] / "examples/to_postgres.py"
 ODD_KEY = "o'; drop table mark; -- \"\\u0000\t\n\\.\n\\q\n:x $$ ü🦀"
 QUERY_PAUSE_SECONDS = 0.02
 MARKS_MIN = 20
+RELEASED_TABLES = {
+    "entities": "entity text, key text, version bigint, state jsonb, primary key (entity, key)",
+    "messages": "id text primary key, sender jsonb, receiver jsonb, method text, arguments jsonb",
+    "mark": "mark text, at timestamptz",
+}
 SUM = """
     select (select sum((state->'cents')::numeric) from entities where key ~ '^[0-9]+$') as stored,
            (select coalesce(sum((arguments->'cents')::numeric), 0) from messages) as under_way,
@@ -87,6 +93,11 @@ class Postgres:
         require(answer, f"this has failed: {query}")
         return list(json.loads(answer))
 
+    def execute(self, statements: str) -> None:
+        assert self.psql.stdin
+        self.psql.stdin.write(f"{statements};\n".encode())
+        self.rows("select")
+
     def states(self) -> States:
         return {(row["entity"], row["key"]): row["state"] for row in self.rows("table entities")}
 
@@ -124,6 +135,50 @@ class Example:
     def wait_failed(self) -> None:
         require(self.process.wait(60), "the example has reported success")
         self.end()
+
+
+def tables(testbed: Testbed, database: Postgres) -> None:
+    script = testbed.directory / "scripted"
+    script.write_text("""#!/bin/sh\necho '{"reset":true}'\necho '{"mark":"new","at":"2027-01-05T09:30:00Z"}'\n""")
+    script.chmod(0o755)
+
+    def copy_into(search_path: str) -> str:
+        """Returns what the example has printed."""
+        testbed.environment["PGOPTIONS"] = f"--search_path={search_path}"
+        (testbed.directory / "example.log").write_text("")
+
+        example = Example(testbed, str(script), "archive")
+        example.wait_failed()
+        database.wait_unlocked()
+        return example.log.read_text()
+
+    # Even the same columns do not make a single table the example's.
+    for name, columns in RELEASED_TABLES.items():
+        for definition in "note text", columns.replace("primary key", "unique"):
+            database.execute(f"create table {name} ({definition}); insert into {name} default values")
+            before = database.rows(f"table {name}")
+
+            printed = copy_into("public")
+            require(database.rows(f"table {name}") == before, f"the user's table {name} has changed")
+            require("--search_path=SCHEMA" in printed, f"the refusal names no remedy: {printed}")
+            require(len(database.rows("select from pg_tables where schemaname = 'public'")) == 1, "a refused run has left tables")
+            database.execute(f"drop table {name}")
+
+    database.execute("create table messages as select 'ticket' as id; create schema copy")
+    require("no schema" in copy_into("missing"), "a missing schema is not reported")
+    copy_into("copy,public")
+    require(database.rows("select mark from copy.mark") == [{"mark": "new"}], "the copy is not in the chosen schema")
+
+    # Release 0.3.0 has created its other two tables beside the user's.
+    database.execute("; ".join(f"create table {name} ({RELEASED_TABLES[name]})" for name in ("entities", "mark")))
+    copy_into("public")
+    require(database.rows("table messages") == [{"id": "ticket"}], "the user's table has changed")
+
+    database.execute(f"drop table messages; create table messages ({RELEASED_TABLES['messages']})")
+    database.execute("alter table entities add cents bigint generated always as ((state->>'cents')::bigint) stored")
+    copy_into("public")
+    require(database.mark() == "new", "the tables of an earlier release are refused")
+    print("the tables of others stay as they are")
 
 
 def lines(testbed: Testbed, database: Postgres) -> None:
@@ -243,15 +298,18 @@ def transfers(testbed: Testbed, database: Postgres, queries: int, clients: int) 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("bank")
-    parser.add_argument("--only", choices=["lines", "transfers"])
+    parser.add_argument("--only", choices=["tables", "lines", "transfers"])
     parser.add_argument("--queries", type=int, default=1000)
     parser.add_argument("--clients", type=int, default=4)
     options = parser.parse_args()
 
-    if options.only != "transfers":
+    if options.only in (None, "tables"):
+        with Testbed(options.bank) as testbed:
+            tables(testbed, Postgres(testbed))
+    if options.only in (None, "lines"):
         with Testbed(options.bank) as testbed:
             lines(testbed, Postgres(testbed))
-    if options.only != "lines":
+    if options.only in (None, "transfers"):
         with Testbed(options.bank, patience=180) as testbed:
             transfers(testbed, Postgres(testbed), options.queries, options.clients)
 
