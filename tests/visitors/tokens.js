@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { IdentityProvider } from "./provider.js";
 import { KEY, KEY_FILE, WITH_KEY_FILE, cluster, directory, newKey, newPort, nowSeconds, token, until } from "./support.js";
@@ -155,4 +155,24 @@ test("the default tokens of common providers are accepted, and their visitors ke
   assert.match(await who(tokenOf("apple", { email_verified: "false" })), /email_verified/);
   assert.match(await who(token("ann", { aud: undefined, azp: "app" })), /no valid claim aud/);
   assert.match(await doctor(node), /with http:.*no keys are known/);
+});
+
+test("with the manual's settings, an id stays with its person in all apps", async () => {
+  // The claims that each row's provider gives to a person who has a login, and uses an app.
+  const rows = {
+    "Okta, access token": (person, login) => ({ sub: login, uid: person }),
+    "Okta, ID token": (person, login) => ({ sub: person, preferred_username: login }),
+    "Microsoft Entra ID, ID token": (person, login, app) => ({ sub: `${app}-${person}`, oid: person, preferred_username: login }),
+  };
+  const manual = readFileSync(new URL("../../docs/identity-providers.md", import.meta.url), "utf8").split("\n");
+
+  for (const [row, claims] of Object.entries(rows)) {
+    const idClaim = manual.find((line) => line.startsWith(`| ${row} |`)).match(/id_claim = "(\w+)"/)?.[1] ?? "sub";
+    const { nodes: [node] } = await cluster(LEDGER, 1, [...WITH_KEY_FILE, `visitors.id_claim=${idClaim}`]);
+    const idOf = async (...who) => (await node.ask("GET", "/clubs/a/who", token("", claims(...who)))).json()[0];
+
+    assert.equal(await idOf("person-1", "ann@example.org", "web"), "person-1", row);
+    assert.equal(await idOf("person-1", "a.lee@example.org", "mobile"), "person-1", row);
+    assert.equal(await idOf("person-2", "ann@example.org", "web"), "person-2", row);
+  }
 });

@@ -29,7 +29,8 @@ section! {
         /// rotation, new keys are accepted at once.
         keys_interval: Span = Span::from_secs(60),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
-        /// The claim that names a visitor. Choose one that is unique, and that visitors cannot change.
+        /// The claim that names a visitor. It must never change, never pass to another person, and be the same in all
+        /// of your apps. For some providers that is not `sub`: see docs/identity-providers.md.
         id_claim: String = "sub".to_owned(), Kind::TEXT;
         /// Further identity providers, each in a table `[[visitors.other_providers]]` with a `name`, an `issuer` and
         /// an `audience`. It may also have `other_audiences`, `audience_claim`, `keys` and `id_claim`. The ids of
