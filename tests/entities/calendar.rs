@@ -67,6 +67,12 @@ fn a_time_in_the_doubled_hour_fires_once() {
 }
 
 #[test]
+fn timers_follow_the_rules_that_changed_in_2026() {
+    assert_eq!(times("0 6 * * *", "America/Edmonton", "2027-01-15T00:00"), ["2027-01-15T12:00"]);
+    assert_eq!(times("0 6 * * *", "Africa/Casablanca", "2027-01-15T00:00"), ["2027-01-15T06:00"]);
+}
+
+#[test]
 fn an_hourly_timer_fires_in_each_real_hour() {
     for day in ["2027-03-28", "2027-10-31"] {
         let found = times::<3>("30 * * * *", "Europe/Berlin", &format!("{day}T00:00"));

@@ -49,6 +49,8 @@ fn a_half_finished_deploy_is_seen_and_blocks_nothing() {
     let mut cluster = cluster_of(LEDGER, &[]);
     let doctor = |cluster: &Cluster| run(cluster.node(0), "doctor").unwrap_or_else(|printed| printed);
     assert!(!doctor(&cluster).contains(DIFFERENT));
+    let status: Value = serde_json::from_str(&run(cluster.node(0), "status --json").unwrap()).unwrap();
+    assert!(status["time_zones"].as_str().is_some_and(|version| version >= "2026f"), "{status}");
     assert!(run(cluster.node(0), "cluster plan").unwrap_err().contains("'ledger cluster join'"));
 
     deploy(&mut cluster, 1);

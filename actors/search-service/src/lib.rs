@@ -43,6 +43,7 @@ use ringwork_search::items::Documents;
 use ringwork_server::command::client::CliError;
 use ringwork_server::declare;
 use ringwork_server::modules::{Metric, Module, Modules, Needed, Permissions, Route};
+use ringwork_server::operate::time_zones::TimeZonesVersion;
 use ringwork_server::settings::{Engine, Settings};
 use settings::{SearchSettings, UpdateSettings};
 use std::path::Path;
@@ -120,6 +121,7 @@ pub fn follow(node: &Node, directory: Option<&Path>) {
 // SolrJ uses HTTP/2.
 declare!(Http2Routes::below("/solr/"));
 declare!(Permissions::of("search").read(&["query"]).write(&["update"]).administer(&["admin"]));
+declare!(TimeZonesVersion(ringwork_search::value::TIME_ZONES_VERSION));
 
 /// The module, if the settings enable it, and its command.
 pub fn register() -> Modules {

@@ -57,6 +57,9 @@ pub fn date(text: &str, now_ms: u64) -> Result<i64, String> {
     date_in(text, now_ms, Zone::default())
 }
 
+/// The version of the IANA time zone database that [`Zone`] uses.
+pub const TIME_ZONES_VERSION: &str = tzdb_data::VERSION;
+
 /// A time zone. The default is UTC.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Zone {
@@ -301,6 +304,18 @@ mod tests {
         assert_eq!(at("NOW/DAY+6MONTHS", "Europe/Berlin"), "2027-06-30T22:00:00Z");
         assert_eq!(at("NOW/DAY", "GMT-03:30"), "2026-12-31T03:30:00Z");
         assert!(Zone::named("Mars/Olympus").is_err());
+    }
+
+    #[test]
+    fn zones_have_the_rules_that_changed_in_2026() {
+        for (zone, midnight) in [
+            ("America/Edmonton", "2027-01-15T06:00:00Z"),
+            ("America/Winnipeg", "2027-01-15T05:00:00Z"),
+            ("Africa/Casablanca", "2027-01-15T00:00:00Z"),
+        ] {
+            let found = date_in("2027-01-15T12:00:00Z/DAY", NOW, Zone::named(zone).unwrap());
+            assert_eq!(found.map(date_text).unwrap(), midnight, "{zone}");
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub mod quarantine;
 pub mod replication;
 pub mod runs;
 pub mod safety;
+pub mod time_zones;
 
 use actix_web::web;
 use ringwork_http::front::only_get;

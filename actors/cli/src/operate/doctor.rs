@@ -132,6 +132,19 @@ impl Findings {
         }
     }
 
+    fn check_time_zones(&mut self, reports: &BTreeMap<String, Report>) {
+        let mut versions =
+            reports.iter().filter_map(|(name, report)| Some((name, report.time_zones.as_ref()?)));
+
+        if let Some((first, first_version)) = versions.next()
+            && let Some((other, other_version)) = versions.find(|(_, version)| *version != first_version)
+        {
+            let found =
+                format!("the time zones are {first_version} at {first}, and {other_version} at {other}");
+            self.add("members", false, found, "deploy the same build to all members; see docs/time-zones.md");
+        }
+    }
+
     fn check_placement(&mut self, overview: &Overview, ring: &RingStatus) {
         let (cluster, replicas) = (&overview.cluster, overview.replicas);
         let holders = cluster.members.iter().filter(|member| member.partitions > 0).count();
@@ -394,6 +407,7 @@ impl Findings {
 fn examine(overview: &Overview, ring: &RingStatus, failing: &Result<FailingJobs, CliError>) -> Vec<Finding> {
     let mut findings = Findings::default();
     findings.check_members(overview);
+    findings.check_time_zones(&overview.reports);
     findings.check_placement(overview, ring);
     findings.check_methods(overview);
     findings.check_jobs(failing);
@@ -502,6 +516,30 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
 mod tests {
     use super::*;
     use ringwork_server::operate::overview::Disk;
+
+    #[test]
+    fn different_time_zones_are_a_warning() {
+        let found = |versions: [Option<&str>; 3]| {
+            let report = |version: Option<&str>| Report {
+                time_zones: version.map(str::to_owned),
+                ..Report::default()
+            };
+            let names = ["n1", "n2", "n3"].map(str::to_owned);
+            let reports = BTreeMap::from_iter(names.into_iter().zip(versions.map(report)));
+
+            let mut findings = Findings::default();
+            findings.check_time_zones(&reports);
+            Vec::from_iter(
+                findings.0.iter().map(|finding| format!("{}: {}", finding.severity, finding.found)),
+            )
+        };
+
+        assert!(found([None, Some("2026f"), Some("2026f")]).is_empty());
+        assert_eq!(
+            found([Some("2026f"), None, Some("2027a")]),
+            ["warning: the time zones are 2026f at n1, and 2027a at n3"]
+        );
+    }
 
     #[test]
     fn each_trouble_of_a_node_is_named() {

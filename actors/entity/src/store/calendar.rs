@@ -43,11 +43,14 @@ mod zoned {
     use croner::parser::{CronParser, FixedTimeRule, Year};
     use croner::{CivilDate, CivilDateTime, CivilTime, CronDateTime, CronError, Resolution, Weekday};
     use ringwork_http::front::problem::quoted;
+    use ringwork_server::operate::time_zones::TimeZonesVersion;
     use std::cmp::Ordering;
     use tz::datetime::FoundDateTimeKind::Normal;
     use tz::{DateTime, TimeZoneRef};
 
     const PATTERN_BYTES_MAX: usize = 255;
+
+    inventory::submit!(TimeZonesVersion(tzdb_data::VERSION));
 
     #[derive(Clone)]
     struct Zoned {

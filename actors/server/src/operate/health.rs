@@ -37,6 +37,9 @@ pub(super) struct NodeStatus {
     /// The user's program that the node runs. Absent for `ringwork` itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     program: Option<ProgramIdentity>,
+    /// The version of the IANA time zone database in the program. Absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_zones: Option<&'static str>,
     pid: u32,
     boot: u32,
     ready: bool,
@@ -160,6 +163,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         id: core.id.to_string(),
         version: env!("CARGO_PKG_VERSION"),
         program: super::programs::own(&state),
+        time_zones: super::time_zones::version(),
         pid: std::process::id(),
         boot: core.boot.0,
         ready: state.is_ready(),

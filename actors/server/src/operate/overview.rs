@@ -67,6 +67,8 @@ pub struct Report {
     pub version: String,
     /// The user's program that the node runs. Null for `ringwork` itself, and for earlier releases.
     pub program: Option<ProgramIdentity>,
+    /// The version of the node's time zone database. Null if it has none, and for earlier releases.
+    pub time_zones: Option<String>,
     /// The address on which the node listens for HTTP.
     pub http_address: String,
     /// The time since the node started, in milliseconds.
@@ -150,6 +152,7 @@ fn report(state: &AppState) -> Report {
     Report {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         program: super::programs::own(state),
+        time_zones: super::time_zones::version().map(str::to_owned),
         http_address: state.address.to_string(),
         uptime_ms: core.clock.moment().as_millis() as u64,
         ready: state.is_ready(),
