@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
-# Oldest first.
-RELEASES = ["53a7b6e", "fb13881", "ae17ef0", "8d0a28a1", "dde38ead"]
+# The commits of tests/released/releases.txt, oldest first.
+RELEASES = subprocess.check_output([ROOT / "scripts" / "releases.sh"], text=True).split()
 FACADE_CRATES = ["ringwork", "ringwork_entity", "ringwork_node", "ringwork_sim"]
 # Programs reach these only through `internal`, or through the paths that other crates have for their items.
 INNER_CRATES = {

@@ -17,7 +17,8 @@ if [ $# -eq 0 ]; then
   scripts/scale.sh
   LOSS_SEEDS=0..500 AUTOMATION_SEEDS=0..500 cargo test-heavy --test losses
   scripts/released-programs.sh
-  for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
+  releases="$(scripts/releases.sh)"
+  for release in $releases; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests \
     --bin ringwork --example two_modules
   tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
@@ -32,16 +33,25 @@ if [ $# -eq 0 ]; then
 fi
 cargo build --workspace --profile test --config .cargo/optimized.toml --features entities --example bank
 if [ $# -eq 0 ]; then
-  for drill in sweep growth; do "tests/drills/$drill.py" "${CARGO_TARGET_DIR:-target}/debug/examples/bank"; done
+  tests/drills/sweep.py "${CARGO_TARGET_DIR:-target}/debug/examples/bank"
+  tests/drills/growth.py "${CARGO_TARGET_DIR:-target}/debug/examples/bank"
 fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test-heavy --test long -- "$@"
 
-# These judge speed, so they need release builds and an otherwise idle machine. They take more than an hour.
+# These need release builds, and most judge speed, so the machine must be otherwise idle. They take some hours.
 if [ $# -eq 0 ]; then
+  scripts/installed.sh
+
   release="${CARGO_TARGET_DIR:-target}/release"
   cargo build --release -p ringwork-entity-tests --bin ledger
-  cargo build --release --features entities --bin ringwork --example shop --example bank
+  cargo build --release --features entities --bin ringwork --example shop --example bank --example notes
+  tests/drills/availability.py "$release/examples/notes"
+  tests/drills/contention.py "$release/ringwork"
+  (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
+  tests/drills/method.py "$release/ledger"
+  tests/drills/deploy.py "$release/ledger"
   tests/drills/aging.py "$release/ledger" "$release/ringwork"
   tests/drills/soak.py "$release/examples/shop"
+  tests/drills/deploy_files.py "$release/ringwork"
   tests/drills/production.py "$release/examples/bank"
 fi

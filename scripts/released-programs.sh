@@ -7,9 +7,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0 8d0a28a1 dde38ead
+releases="${*:-$(scripts/releases.sh)}"
 
-for release in "$@"; do
+for release in $releases; do
   commit="$(git rev-parse --verify "$release^{commit}" | cut -c1-7)"
   programs="$PWD/target/released/$commit"
   rm -rf "$programs"
@@ -25,7 +25,7 @@ for release in "$@"; do
   sed -i -e '/^\(default-\)\?members = /d' -e '/^\[lib\]/,/^$/d' -e 's|path = "actors/|path = "../../../actors/|' \
     -e '/^\[package\]/,/^$/s/^name = .*/name = "programs"/' \
     -e '/^ringwork/s/, version = "[^"]*"//' -e 's|^entities = \[|&"ringwork/entities", |' \
-    -e 's|^\[dependencies\]|&\nringwork = { path = "../../.." }|' "$programs/Cargo.toml"
+    -e 's|^\[dependencies\]|&\nringwork = { path = "../../..", features = ["heavy-tests"] }|' "$programs/Cargo.toml"
   # Since ae17ef0 the benchmarks are a package of their own.
   if [ -e "$programs/benches/Cargo.toml" ]; then
     sed -i -e 's|^\[workspace\]|&\nmembers = ["benches"]|' \
@@ -45,8 +45,13 @@ for release in "$@"; do
   sed -i "s|^\[dependencies\]|&\ntodays-support = { package = \"ringwork-test-support\", path = \"$PWD/tests/support\" }|" \
     "$programs/Cargo.toml"
 
+  # Since 03e81296 cargo leaves out most tests without this feature. The line `ringwork = ` above enables what it needs
+  # for all releases, so that they still share their check.
+  features=ringwork-core/disk-mutants
+  ! grep -q '^heavy-tests = ' "$programs/Cargo.toml" || features+=,heavy-tests
+
   cargo check --manifest-path "$programs/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}" --workspace \
-    --features ringwork-core/disk-mutants --all-targets --keep-going --message-format short 2>"$programs.log" ||
+    --features "$features" --all-targets --keep-going --message-format short 2>"$programs.log" ||
     { grep error "$programs.log" >&2; exit 1; }
   echo "the programs of $commit compile"
 done
