@@ -12,9 +12,12 @@ it, one was being given partitions, and one idempotency key got two ids on two s
 `actors` and `timers` are one killed node each, of those two examples. `entities` is one killed node of `ledger`, and
 `groups` is three that were stopped in peace. All samples of one node also have backups of it.
 `shop` is one killed node with collections, indexes and waiting runs. Its backups are an archive.
+`history` is one killed node of the shop, with the calls and ended runs of its orders.
+`tickets` is one node of `ledger` that was killed soon after a deploy: it has elements of two versions and an unindexed key.
 `link` is a source with a paused link, and its target, which lacks the last changes.
 Ports: PORT (24900) and the nine after it. It wants tar and faketime; nothing but Python's standard library."""
 import json, os, shutil, signal, subprocess, sys, time, urllib.parse
+from typing import Any
 
 import nodes as drills
 from nodes import Testbed, once, wait_until as until
@@ -538,6 +541,64 @@ def shop(testbed: Testbed, out: str) -> None:
     keep(out, [node], what)
 
 
+def history(testbed: Testbed, out: str) -> None:
+    node = Node(testbed, 1, settings=("cluster.ring_size=8",), example="shop")
+    node.start()
+    node.must("POST", "/stock/tea/add", {"count": 10})  # creates the groups
+    node.stop()
+
+    def history_of(order: str) -> Any:
+        return json.loads(node.run("entities", "history", "orders", order, "--json"))
+
+    def end_order(order: str, method: str) -> None:
+        node.must("POST", f"/orders/{order}/place", {"user": "ann", "item": "tea", "count": 2})
+        until("it is reserved", lambda: node.json(f"/orders/{order}/show")["stage"] == "reserved")
+        node.must("POST", f"/orders/{order}/{method}", {})
+        until("its run has ended", lambda: history_of(order)["runs"], pause=0.2)
+
+    # An ended run is kept for a year at most. These have to outlast the sample.
+    node.own_environment = in_a_century()
+    node.start()
+    end_order("paid", "pay")
+    end_order("cancelled", "cancel")
+    node.stop()
+
+    node.own_environment = {}
+    node.start()
+    assert node.ask("POST", "/orders/cancelled/pay", {}).status == 409
+    back_up(node)
+    what = {"histories": {order: history_of(order) for order in ("paid", "cancelled")}}
+    node.kill()
+    keep(out, [node], what)
+
+
+def tickets(testbed: Testbed, out: str) -> None:
+    node = ledger(testbed, 1)
+    node.own_environment = {"LEDGER_VERSION": "first-tickets"}
+    node.start()
+    for show in ("early", "late"):
+        node.must("POST", f"/shows/{show}/sell", {"count": 5000})
+    node.must("POST", "/tills/good/ring", {"count": 1})
+    node.must("POST", "/tills/unlucky/ring", {"count": 13})  # the index of the second version panics at this key
+
+    node.must("POST", "/shows/bought/buy", {"cents": 5000})
+    until("its run waits", lambda: '"waiting"' in node.run("entities", "show", "shows", "bought", "--json"), pause=0.2)
+    node.stop()
+
+    node.own_environment = {"LEDGER_VERSION": "second-tickets"}
+    node.start()
+    until("the index is built", lambda: node.status("/tills/by_length") == 200)
+    tills = node.json("/tills/by_length")
+    assert tills["unindexed"] == ["unlucky"], tills
+
+    # A write begins the conversion of the key's older elements in the background. The kill interrupts the second one.
+    node.must("POST", "/shows/early/sell", {"count": 10})
+    back_up(node)
+    node.must("POST", "/shows/late/sell", {"count": 10})
+    node.kill()
+    keep(out, [node], {"tills": {name: tills[name] for name in ("entries", "unindexed")}})
+
+
 def exported(node: Node) -> list[object]:
     return [json.loads(line) for line in node.run("export").splitlines()]
 
@@ -601,7 +662,7 @@ def main():
     program, commit = os.path.abspath(sys.argv[1]), sys.argv[2]
     out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "process", "stored", commit)
     os.makedirs(os.path.dirname(out), exist_ok=True)
-    for make in (alone, cluster, actors, timers, entities, groups, shop, link):
+    for make in (alone, cluster, actors, timers, entities, groups, shop, history, tickets, link):
         if len(sys.argv) == 4 and sys.argv[3] != make.__name__:
             continue
         with Testbed(program) as testbed:

@@ -1,6 +1,10 @@
 //! Entities that earlier releases have stored (tests/process/stored). The current program must serve them and go on
 //! with their jobs. tests/drills/stored_sample.py creates a sample and the list of its expected contents.
 
+#[path = "../released/releases.rs"]
+mod releases;
+
+use releases::releases_since;
 use ringwork_test_support::client::{Client, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -16,6 +20,8 @@ const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 const FOURTH: &str = "8d0a28a1";
 /// The first with collections, indexes, workflows and archives.
 const FIFTH: &str = "dde38ead";
+/// The first with histories, and with the types and versions of values.
+const SIXTH: &str = "03e81296";
 const SETTINGS: [&str; 2] = ["cluster.ring_size=8", "http.request_timeout=40s"];
 
 /// Unpacks a sample, and returns its directory and its expected contents.
@@ -121,7 +127,7 @@ fn check_receipts(node: &RunningNode) {
 
 #[test]
 fn a_killed_node_goes_on() {
-    [FOURTH, FIFTH].into_iter().for_each(check_killed_node);
+    releases_since(FOURTH).into_iter().for_each(check_killed_node);
 }
 
 fn check_killed_node(release: &str) {
@@ -138,7 +144,7 @@ fn check_killed_node(release: &str) {
 
 #[test]
 fn a_backup_is_restored() {
-    [FOURTH, FIFTH].into_iter().for_each(check_backup);
+    releases_since(FOURTH).into_iter().for_each(check_backup);
 }
 
 fn check_backup(release: &str) {
@@ -153,7 +159,7 @@ fn check_backup(release: &str) {
 
 #[test]
 fn a_stopped_cluster_goes_on() {
-    [FOURTH, FIFTH].into_iter().for_each(check_stopped_cluster);
+    releases_since(FOURTH).into_iter().for_each(check_stopped_cluster);
 }
 
 fn check_stopped_cluster(release: &str) {
@@ -198,13 +204,19 @@ fn check_shop(node: &RunningNode, list: &Value) {
 
 #[test]
 fn collections_indexes_and_waiting_runs_go_on() {
-    let (directory, list) = unpack(FIFTH, "shop");
-    check_shop(&start_shop(&directory.path().join("n1")), &list);
+    for release in releases_since(FIFTH) {
+        let (directory, list) = unpack(release, "shop");
+        check_shop(&start_shop(&directory.path().join("n1")), &list);
+    }
 }
 
 #[test]
 fn an_archive_is_restored_to_its_end_and_to_a_second() {
-    let (directory, list) = unpack(FIFTH, "shop");
+    releases_since(FIFTH).into_iter().for_each(check_archive);
+}
+
+fn check_archive(release: &str) {
+    let (directory, list) = unpack(release, "shop");
     let restore = |name: &str, options: &[&str]| {
         let node = start_shop(&directory.path().join(name));
         let mut command = Command::new(SHOP);
@@ -225,4 +237,97 @@ fn an_archive_is_restored_to_its_end_and_to_a_second() {
         ["o10", "o11"].map(|order| get(&node, &format!("/orders/{order}/show"))["stage"].take()),
         ["reserved", "new"]
     );
+}
+
+/// Runs a command of `program` at a node, and returns what it prints.
+fn output_of(program: &str, node: &RunningNode, arguments: &[&str]) -> String {
+    let output = Command::new(program).args(arguments).args(["--node", &node.url()]).output().unwrap();
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Checks each sample of a kind twice: on its data directory, and restored from its backup.
+fn check_node_and_backup(
+    kind: &str,
+    program: &str,
+    start: fn(&Path) -> RunningNode,
+    check: fn(&RunningNode, &Value),
+) {
+    for release in releases_since(SIXTH) {
+        let (directory, list) = unpack(release, kind);
+        check(&start(&directory.path().join("n1")), &list);
+
+        let restored = start(&directory.path().join("restored"));
+        let backups = directory.path().join("backups");
+        output_of(program, &restored, &["restore", backups.to_str().unwrap()]);
+        check(&restored, &list);
+    }
+}
+
+/// Whether `now` matches `before`. Objects in `now` may have more fields, at any depth.
+fn says_as_much(now: &Value, before: &Value) -> bool {
+    match before {
+        Value::Object(before) => before.iter().all(|(name, value)| says_as_much(&now[name], value)),
+        Value::Array(before) => now.as_array().is_some_and(|now| {
+            now.len() == before.len() && now.iter().zip(before).all(|(now, before)| says_as_much(now, before))
+        }),
+        _ => now == before,
+    }
+}
+
+fn history(node: &RunningNode, order: &str) -> Value {
+    serde_json::from_str(&output_of(SHOP, node, &["entities", "history", "orders", order, "--json"])).unwrap()
+}
+
+/// These runs ended while the clock was a century ahead, so their records have not expired.
+fn check_histories(node: &RunningNode, list: &Value) {
+    wait_until("the entities serve", || get(node, "/stock/tea/free") == 8);
+    for (order, before) in list["histories"].as_object().unwrap() {
+        let now = history(node, order);
+        assert!(says_as_much(&now, before), "{order}: {now} in place of {before}");
+    }
+
+    let ended = output_of(SHOP, node, &["entities", "runs", "orders", "--ended", "--json"]);
+    assert_eq!(ended.lines().count(), 2, "{ended}");
+
+    // A new call is added to the stored ones.
+    let calls = |history: &Value| history["calls"].as_array().unwrap().len();
+    assert_eq!(node.ask("POST", "/orders/paid/cancel", "{}").status, 409);
+    assert_eq!(calls(&history(node, "paid")), calls(&list["histories"]["paid"]) + 1);
+}
+
+#[test]
+fn calls_and_ended_runs_stay_in_the_history() {
+    check_node_and_backup("history", SHOP, start_shop, check_histories);
+}
+
+fn start_tickets(data: &Path) -> RunningNode {
+    let launch = Launch::new(data).by(LEDGER.as_ref()).named("n1").set(&SETTINGS);
+    launch.variable("LEDGER_VERSION", "second-tickets").attempt().unwrap()
+}
+
+/// An element that is converted twice, or not at all, has a wrong amount.
+fn check_sales(node: &RunningNode) {
+    for show in ["early", "late"] {
+        let path = format!("/shows/{show}/wrong_sales?first=0&count=5010");
+        assert_eq!(get(node, &path), 0, "{path}");
+    }
+}
+
+fn check_tickets(node: &RunningNode, list: &Value) {
+    wait_for_fields(node, "/tills/by_length", &list["tills"]);
+
+    check_sales(node);
+    run(node, &["entities", "migrate", "shows"]);
+    check_sales(node);
+    assert_eq!(node.ask("POST", "/shows/early/sell", r#"{"count": 1}"#).body, "5011");
+
+    // The result of this run's first step was stored as `u64`, and is now read as `i64`.
+    assert_eq!(node.ask("POST", "/shows/bought/pay", "{}").status, 200);
+    wait_until("the quoted price is charged", || get(node, "/shows/bought/charged") == "5000");
+}
+
+#[test]
+fn a_half_finished_migration_goes_on() {
+    check_node_and_backup("tickets", LEDGER, start_tickets, check_tickets);
 }

@@ -1,7 +1,11 @@
 //! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
 //! and accept new writes. tests/drills/stored_sample.py creates a sample and the list of its expected contents.
 
+#[path = "../../released/releases.rs"]
+mod releases;
+
 use crate::modules::example;
+use releases::releases_since;
 use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -11,14 +15,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The released commits. The samples of the second one also have documents, users, and items of the example `notes`.
-/// The third adds data types, secondary indexes, durable actors, timers and backups. The fourth adds journals of
-/// its own and a link; tests/entities/stored.rs opens its entities, and those of the fifth.
+/// The first release. The samples of all later ones also have documents, users, and items of the example `notes`.
 const FIRST: &str = "53a7b6e";
-const SECOND: &str = "fb13881";
+/// The release that has added data types, secondary indexes, durable actors, timers and backups.
 const THIRD: &str = "ae17ef0";
+/// The release that has added links. tests/entities/stored.rs opens its entities, and those of later ones.
 const FOURTH: &str = "8d0a28a1";
-const FIFTH: &str = "dde38ead";
 /// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
@@ -288,7 +290,7 @@ fn wait_for_json(node: SocketAddr, path: &str, expected: &Value) {
 
 #[test]
 fn all_data_of_a_gracefully_stopped_node_is_served() {
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(check_node);
+    releases_since(FIRST).into_iter().for_each(check_node);
 }
 
 fn check_node(release: &str) {
@@ -309,7 +311,7 @@ fn check_node(release: &str) {
 
 #[test]
 fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
-    [FIRST, SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(check_cluster);
+    releases_since(FIRST).into_iter().for_each(check_cluster);
 }
 
 fn check_cluster(release: &str) {
@@ -341,7 +343,7 @@ fn check_cluster(release: &str) {
 
 #[test]
 fn all_data_of_a_backup_is_restored() {
-    for release in [THIRD, FOURTH, FIFTH] {
+    for release in releases_since(THIRD) {
         let directory = tempfile::tempdir().unwrap();
         let list = unpack(&format!("{release}-alone"), directory.path());
 
@@ -353,7 +355,7 @@ fn all_data_of_a_backup_is_restored() {
 
 /// Checks each sample of an example twice: on its data directory, and restored from its backup.
 fn check_example(program: &str, name: &str, check: impl Fn(&RunningNode)) {
-    for release in [THIRD, FOURTH, FIFTH] {
+    for release in releases_since(THIRD) {
         let (program, directory) = (example(program), tempfile::tempdir().unwrap());
         let list = unpack(&format!("{release}-{name}"), directory.path());
 
@@ -390,7 +392,7 @@ fn overdue_timers_fire() {
 
 #[test]
 fn a_rollback_starts_no_timer_again() {
-    [THIRD, FOURTH, FIFTH].into_iter().for_each(check_rollback);
+    releases_since(THIRD).into_iter().for_each(check_rollback);
 }
 
 fn check_rollback(release: &str) {
@@ -428,7 +430,7 @@ fn check_export(node: &RunningNode, expected: &Value) {
 
 #[test]
 fn a_link_sends_its_waiting_changes() {
-    [FOURTH, FIFTH].into_iter().for_each(check_link);
+    releases_since(FOURTH).into_iter().for_each(check_link);
 }
 
 fn check_link(release: &str) {
