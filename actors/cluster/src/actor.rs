@@ -43,7 +43,7 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
     const DURABLE: bool = false;
     /// Whether each actor gets a thread of its own, so that it may block or compute for long.
     const BLOCKS: bool = false;
-    /// How long a removal is remembered. A node that is cut off for longer can bring the entry back.
+    /// How long a removal is remembered at least. It stays for as long as any node may have an older copy.
     const REMOVALS_KEPT: Duration = Duration::from_secs(if Self::DURABLE { 10 * 24 * 3600 } else { 3600 });
     /// Joins the values of two replicas. It must be commutative, associative and idempotent. Without it, the value of
     /// the later call counts.

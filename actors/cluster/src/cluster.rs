@@ -15,4 +15,6 @@ pub mod metadata_manager;
 pub(crate) mod plan_status;
 pub mod record_keeping;
 pub mod ring_manager;
+#[doc(hidden)]
+pub mod stabilizing;
 pub mod twin;

@@ -32,4 +32,6 @@ pub mod refusal;
 pub mod repair_monitor;
 pub mod resting;
 pub mod run_time_settings;
+#[doc(hidden)]
+pub mod stability;
 pub(crate) mod tells;

@@ -32,6 +32,7 @@ use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::codec;
 use ringwork_net::Channel;
 use ringwork_net::families;
+use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Permits, Postbox, Posted};
 use ringwork_platform::spawner::spawn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +79,8 @@ pub struct AntiEntropy {
     resting: Option<(u64, Circumstances)>,
     /// The partitions that are being compared because somebody waits for a link.
     for_links: BTreeMap<Partition, Ticket>,
+    /// The round of the stable time that waits for comparisons, with the pairs that it still waits for.
+    for_round: (u64, BTreeSet<Pair>),
 }
 
 /// Conditions that a check depends on, and whose changes are not announced to the actor.
@@ -86,13 +89,14 @@ struct Circumstances {
     trees: u64,
     failures: u64,
     wanted: Ticket,
+    round: u64,
     settings: RepairSettings,
     serves: bool,
 }
 
 impl PartialEq for Circumstances {
     fn eq(&self, other: &Self) -> bool {
-        let of = |it: &Self| (it.trees, it.failures, it.wanted, it.settings, it.serves);
+        let of = |it: &Self| (it.trees, it.failures, it.wanted, it.round, it.settings, it.serves);
         Arc::ptr_eq(&self.view, &other.view) && of(self) == of(other)
     }
 }
@@ -120,6 +124,7 @@ impl AntiEntropy {
             counted: None,
             resting: None,
             for_links: BTreeMap::new(),
+            for_round: Default::default(),
         };
         let permits = Permits::new(1);
         Self::create(|ctx| {
@@ -158,7 +163,8 @@ impl AntiEntropy {
         let trees = self.service.trees().changes();
         let failures = node.completeness.failures.load(Ordering::SeqCst);
         let wanted = node.modules.links.of(self.service.name(), |links| links.repair_wanted);
-        let around = Circumstances { view: view.clone(), trees, failures, wanted, settings, serves };
+        let round = locked(&node.modules.times.comparisons).wanted;
+        let around = Circumstances { view: view.clone(), trees, failures, wanted, round, settings, serves };
         let now_ms = self.now_ms();
         if self.resting.as_ref().is_some_and(|(until_ms, as_of)| now_ms < *until_ms && *as_of == around) {
             return node.repair.grow_older(self.service.name(), self.schedule.oldest_ms(now_ms));
@@ -179,6 +185,7 @@ impl AntiEntropy {
             }
             self.schedule.compare_anew(&node.unverified.take_missed(self.service.name()));
             self.compare_for_links(&view, &held);
+            self.compare_for_round(round, &view, &held);
             self.begin_due(&held, ctx);
             self.verify(&held);
             self.note_refilled(view.state());
@@ -278,6 +285,23 @@ impl AntiEntropy {
             }
         });
         self.schedule.compare_anew(&begun);
+    }
+
+    /// Has every pair that this node begins compared once more, and records the end of that. Tombstones expire by it,
+    /// so a replica that is down is waited for.
+    fn compare_for_round(&mut self, wanted: u64, view: &RingView, held: &BTreeSet<Partition>) {
+        let node = self.service.node();
+        let (round, open) = &mut self.for_round;
+        if std::mem::replace(round, wanted) != wanted {
+            self.schedule.compare_anew(held);
+            *open =
+                held.iter().flat_map(|mine| pairs_of(view.size(), node.copies_written(), *mine)).collect();
+        }
+
+        open.retain(|pair| !self.schedule.was_compared(*pair));
+        if open.is_empty() {
+            locked(&node.modules.times.comparisons).done.insert(self.service.name(), wanted);
+        }
     }
 
     /// Records which unverified partitions have been compared with all other replicas.

@@ -240,12 +240,37 @@ impl<V: Vnode> Service<V> {
         }
     }
 
+    /// The holders of the n replicas of a key, whether they are up or not.
+    #[doc(hidden)]
+    pub fn primaries(&self, key: &[u8]) -> Preflist {
+        self.0.node.ring.load().primary_preflist(&KeyHash::of(V::SERVICE, key), self.0.node.copies())
+    }
+
+    /// Reads from one replica, complete or not. `None` if it is down, refuses, or does not answer in time.
+    #[doc(hidden)]
+    pub async fn read_replica(
+        &self,
+        entry: &PreflistEntry,
+        command: &V::Command,
+        within: Duration,
+    ) -> Option<V::Reply> {
+        let node = &self.0.node;
+        if entry.node != node.id && !node.ring.load().can_be_asked(V::SERVICE, entry.node) {
+            return None;
+        }
+
+        let deadline = node.clock.moment().saturating_add(within);
+        let read = self.run_at(entry, entry.into(), Ask::Read(command), deadline, false);
+        match tokio::time::timeout(within, read).await {
+            Ok(Ran::Done { reply, .. }) => Some(reply),
+            _ => None,
+        }
+    }
+
     /// Whether this node has one of the n replicas of the key.
     #[doc(hidden)]
     pub fn is_replica(&self, key: &[u8]) -> bool {
-        let view = self.0.node.ring.load();
-        let list = view.primary_preflist(&KeyHash::of(V::SERVICE, key), self.0.node.copies());
-        list.iter().any(|entry| entry.node == self.0.node.id)
+        self.primaries(key).iter().any(|entry| entry.node == self.0.node.id)
     }
 
     /// Subscribes to changes of a key on this node; `None` if there are too many subscriptions.

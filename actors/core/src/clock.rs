@@ -3,6 +3,7 @@
 //! clock.
 
 pub mod agreement;
+pub(crate) mod confirmed;
 pub mod dotted;
 pub mod hybrid;
 mod small_map;

@@ -3,6 +3,7 @@
 #![allow(missing_docs)]
 
 pub use crate::draw::Draw;
+pub use crate::module::horizon::Horizon;
 pub use crate::replication::job_owner::JobOwner;
 
 pub mod advice {
@@ -11,6 +12,10 @@ pub mod advice {
 
 pub mod automation {
     pub use crate::cluster::membership::automation::*;
+}
+
+pub mod confirmed {
+    pub use crate::clock::confirmed::*;
 }
 
 pub mod copies {
@@ -48,6 +53,10 @@ pub mod scale {
 
 pub mod shares {
     pub use crate::module::shares::*;
+}
+
+pub mod stability {
+    pub use crate::cluster::stability::*;
 }
 
 pub mod value {

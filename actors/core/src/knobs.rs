@@ -3,10 +3,12 @@
 
 use siphasher::sip::SipHasher13;
 use std::cell::Cell;
+use std::time::Duration;
 
 thread_local! {
     static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
+    static REMOVALS_KEPT: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
 /// Says whether a simulation runs on this thread.
@@ -31,6 +33,17 @@ pub fn bound(name: &str, usual: usize) -> usize {
         Some(small @ 1..=3) => usual.min(small as usize),
         _ => usual,
     }
+}
+
+/// Makes modules of items on this thread keep their removals only for this long. `None` restores the usual time.
+#[doc(hidden)]
+pub fn shorten_removals(kept: Option<Duration>) {
+    REMOVALS_KEPT.set(kept);
+}
+
+/// How long modules of items keep their removals.
+pub(crate) fn removals_kept(usual: Duration) -> Duration {
+    REMOVALS_KEPT.get().unwrap_or(usual)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub mod call_id;
 pub mod entries;
 pub mod fingerprint;
 pub mod freshness;
+pub(crate) mod horizon;
 pub mod item;
 pub mod item_module;
 pub mod keyspace;

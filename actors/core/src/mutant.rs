@@ -84,7 +84,7 @@ pub enum Mutant {
     RenumberLateSend,
     /// A node whose disk was rolled back within its last run goes on as if after a crash.
     IgnoreSnapshot,
-    /// A node serves although it was away for longer than deletions are remembered.
+    /// A node serves although its data is older than the deletions that are remembered.
     IgnoreAbsence,
     /// A change of the metadata does not ask the other members for theirs.
     ChangeStaleMetadata,
@@ -180,6 +180,14 @@ pub enum Mutant {
     GiveUpLastCopy,
     /// The automation creates a cluster although a seed does not answer.
     FoundDespiteSilence,
+    /// Tombstones expire by the clock alone, although a hint or an absent member may have an older copy.
+    ReapByClock,
+    /// Messages expire by the clock of one node.
+    ExpireByOwnClock,
+    /// A reader only looks back two seconds, and does not ask for messages that have arrived later than that.
+    OnlyLookBack,
+    /// The record of late messages stays behind when a partition moves.
+    LeaveLateRows,
 }
 
 impl Mutant {
@@ -190,7 +198,11 @@ impl Mutant {
         (Self::IgnoreObjection, "kv"),
         (Self::RenumberLateSend, "chat"),
         (Self::IgnoreSnapshot, "kv"),
-        (Self::IgnoreAbsence, "kv"),
+        (Self::IgnoreAbsence, "deletions"),
+        (Self::ReapByClock, "deletions"),
+        (Self::ExpireByOwnClock, "readers"),
+        (Self::OnlyLookBack, "readers"),
+        (Self::LeaveLateRows, "readers"),
         (Self::ChangeStaleMetadata, "metadata"),
         (Self::RemoveNewerVersion, "search"),
         (Self::KeepRemovedMembers, "datatypes"),

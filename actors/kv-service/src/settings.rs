@@ -69,8 +69,8 @@ section! {
         /// deleted.
         delete_delay: Span = Span::from_secs(3),
             Kind::Span { min: Span::from_millis(10), max: Span::from_secs(86_400) };
-        /// How long nodes keep tombstones. A node that was away for longer does not start with its old data,
-        /// and must be rebuilt. Each tombstone takes a few hundred bytes.
+        /// How long nodes keep tombstones at least. They stay longer while a member is away or a transfer waits. A
+        /// copy of a data directory that is older cannot be put back. Each tombstone takes a few hundred bytes.
         tombstone_keep: Span = Span::from_secs(10 * 86_400),
             Kind::Span { min: Span::from_secs(60), max: Span::from_secs(3650 * 86_400) };
         /// How often each vnode looks for tombstones older than `kv.tombstone_keep`.

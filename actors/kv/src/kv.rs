@@ -54,8 +54,8 @@ pub struct KvConfig {
     pub siblings_max: usize,
     /// See [`DeleteMode`]. This is Riak's `delete_mode`, with the same default.
     pub delete_mode: DeleteMode,
-    /// How long the history of a deleted object is kept. A node that was away for longer must not return with its old
-    /// data.
+    /// How long the history of a deleted object is kept at least. It stays longer while any node may have an older
+    /// copy.
     pub tombstone_keep: Duration,
     /// The interval between searches for objects that were deleted long ago.
     pub sweep_interval: Duration,
@@ -429,6 +429,7 @@ fn has_counted(object: &Object, counter: &Counter, operation: &Operation) -> boo
 
 impl Vnode for Kv {
     const SERVICE: &'static str = "kv";
+    const FORGETS_BY_STABLE_TIME: bool = true;
     type Config = KvConfig;
     type Command = KvCommand;
     type Reply = KvReply;

@@ -8,8 +8,8 @@
 //!
 //! Forgetting does not merge. Each replica forgets objects that died before its *horizon*, which moves in steps and
 //! never back. It does not merge dead states of such objects again. So replicas with different horizons do not keep
-//! sending them to each other. A replica that was away for longer than [`crate::KvConfig::tombstone_keep`] and still
-//! has the value would bring it back. It must return without its data.
+//! sending them to each other. The horizon is [`crate::KvConfig::tombstone_keep`] behind the cluster's stable time,
+//! so no replica, hint or transfer still has the value of a forgotten object.
 
 use crate::command::KvCommand;
 use crate::kv::{DeleteMode, Kv, KvError};
@@ -168,7 +168,7 @@ impl Kv {
     fn forget(&mut self, turn: &mut Turn<'_, Self>) -> Result<bool, KvError> {
         let keep_ms = ms(self.config.tombstone_keep);
         let step_ms = (keep_ms / HORIZON_STEPS).max(1);
-        let target_ms = turn.now_ms().saturating_sub(keep_ms) / step_ms * step_ms;
+        let target_ms = turn.stable_ms().saturating_sub(keep_ms) / step_ms * step_ms;
         let horizon_ms = rows::horizon_ms(&self.store)?;
         if target_ms <= horizon_ms {
             return Ok(false);

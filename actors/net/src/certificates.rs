@@ -8,10 +8,11 @@
 use super::authority::Issued;
 use super::revocation::{Revocations, Shown};
 use super::secret::{self, AUTHORITY_KEY_FILE, SelfIssuing};
+use super::tolerant::{ConfirmedMs, Tolerant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringwork_platform::locks::locked;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -336,16 +337,26 @@ pub struct OwnCertificate {
 }
 
 impl OwnCertificate {
-    fn new(material: Material, version: u64) -> Result<Self, rustls::Error> {
+    /// `confirmed_ms` is given if the nodes sign their own certificates.
+    fn new(
+        material: Material,
+        version: u64,
+        confirmed_ms: Option<&ConfirmedMs>,
+    ) -> Result<Self, rustls::Error> {
         let Material { authorities, chain, key, details, https, first_expiry } = material;
         let shown = chain.first().and_then(|own| Shown::of(own).ok());
         let builder = || WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider());
         let unusable =
             |error: rustls::server::VerifierBuilderError| rustls::Error::General(error.to_string());
 
+        let mut of_nodes = builder().build().map_err(unusable)?;
+        if let Some(confirmed_ms) = confirmed_ms.cloned() {
+            of_nodes = Arc::new(Tolerant { verifier: of_nodes, confirmed_ms });
+        }
+
         let mut from_nodes = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(builder().build().map_err(unusable)?)
+            .with_client_cert_verifier(of_nodes)
             .with_single_cert(chain.clone(), key.clone_key())?;
         // Each connection shows its certificates anew, so that expired and replaced ones are noticed.
         from_nodes.session_storage = Arc::new(NoServerSessionStorage {});
@@ -356,6 +367,11 @@ impl OwnCertificate {
             .with_root_certificates(authorities.clone())
             .with_client_auth_cert(chain.clone(), key.clone_key())?;
         to_nodes.resumption = Resumption::disabled();
+        if let Some(confirmed_ms) = confirmed_ms.cloned() {
+            let verifier = WebPkiServerVerifier::builder_with_provider(authorities.clone(), provider());
+            let tolerant = Tolerant { verifier: verifier.build().map_err(unusable)?, confirmed_ms };
+            to_nodes.dangerous().set_certificate_verifier(Arc::new(tolerant));
+        }
 
         let (chain, key) = https.unwrap_or((chain, key));
         let mut from_clients = ServerConfig::builder_with_provider(provider())
@@ -386,6 +402,7 @@ pub struct Certificates {
     node: Option<String>,
     /// Set if the directory has the cluster's secret, and no certificate of the node.
     issuing: Option<SelfIssuing>,
+    confirmed_ms: ConfirmedMs,
     current: ArcSwapOption<OwnCertificate>,
     files: Mutex<Files>,
     required: AtomicBool,
@@ -434,6 +451,7 @@ impl Certificates {
             directory: directory.to_owned(),
             node: node.map(str::to_owned),
             issuing,
+            confirmed_ms: ConfirmedMs::default(),
             current: ArcSwapOption::empty(),
             files: Mutex::default(),
             required: AtomicBool::new(false),
@@ -483,10 +501,18 @@ impl Certificates {
         }
 
         let version = files.version + 1;
-        let own = OwnCertificate::new(material, version).map_err(|error| wrong(&certificate, error))?;
+        let confirmed_ms = issuing.map(|_| &self.confirmed_ms);
+        let own = OwnCertificate::new(material, version, confirmed_ms)
+            .map_err(|error| wrong(&certificate, error))?;
         *files = Files { stamps: Some(stamps), version };
         self.current.store(Some(Arc::new(own)));
         Ok(true)
+    }
+
+    /// Sets the time by which the self-signed certificates of other nodes expire, if the machine's clock is ahead.
+    #[doc(hidden)]
+    pub fn set_confirmed_ms(&self, confirmed_ms: u64) {
+        self.confirmed_ms.store(confirmed_ms, Ordering::Relaxed);
     }
 
     /// The certificate in use.

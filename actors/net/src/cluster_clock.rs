@@ -6,6 +6,7 @@ use crate::families;
 use crate::{Channel, Incoming, LinkError, Network};
 use ringwork_core::clock::agreement::{Bounds, ClockReadings};
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::confirmed::MajorityTime;
 use ringwork_core::internal::scale::{FAN_OUT_MAX, successors};
 use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
 use ringwork_core::mutant::{Mutant, planted};
@@ -39,6 +40,8 @@ struct PeerClocks {
     asked_again_ms: Option<u64>,
     /// Whether a clock difference has been logged. It is logged once, and again when it is gone.
     is_wrong: bool,
+    /// See [`ClusterClock::set_floor`]. It is relative to the monotonic clock.
+    floor_ms: Option<i64>,
 }
 
 impl PeerClocks {
@@ -120,6 +123,30 @@ impl ClusterClock {
         self.heard().readings.lag_ms(self.wall_ms(), moment_ms(&self.machine))
     }
 
+    /// What the machines' clocks of these members say now. `me` may be one of them.
+    pub fn majority_time(&self, members: &[NodeId], me: NodeId) -> Option<MajorityTime> {
+        let heard = self.heard();
+        let wall_ms = self.machine.wall_ms();
+        let now_ms = moment_ms(&self.machine);
+
+        let range_of = |member: &NodeId| match *member == me {
+            true => Some((wall_ms, wall_ms)),
+            false => heard.readings.range_of(*member, now_ms),
+        };
+        MajorityTime::of(&Vec::from_iter(members.iter().filter_map(range_of)), members.len())
+    }
+
+    /// Keeps the clock from being behind this time while too few members answer to correct it. Otherwise a node that
+    /// starts years behind would write messages and tombstones that have expired already.
+    pub fn set_floor(&self, time_ms: u64) {
+        let mut heard = self.heard();
+        let floor_ms = time_ms as i64 - moment_ms(&self.machine) as i64;
+        heard.floor_ms = Some(floor_ms);
+
+        let least_ms = heard.readings.bounds(heard.others.len()).least_ms;
+        self.least_ms.store(least_ms.unwrap_or(floor_ms), Ordering::Relaxed);
+    }
+
     /// Whether a member has answered, with or without a time.
     pub fn has_asked(&self, node: NodeId) -> bool {
         self.heard().answered.contains(&node)
@@ -191,9 +218,9 @@ impl ClusterClock {
     fn update_bounds(&self, heard: &mut PeerClocks) {
         let wall_ms = self.machine.wall_ms();
         let now_ms = moment_ms(&self.machine);
-        let PeerClocks { readings, others, .. } = heard;
+        let PeerClocks { readings, others, floor_ms, .. } = heard;
         let bounds = readings.bounds(others.len());
-        self.least_ms.store(bounds.least_ms.unwrap_or(NO_LEAST), Ordering::Relaxed);
+        self.least_ms.store(bounds.least_ms.or(*floor_ms).unwrap_or(NO_LEAST), Ordering::Relaxed);
         self.most_ms.store(bounds.most_ms.unwrap_or(NO_MOST), Ordering::Relaxed);
 
         let offset_ms = readings.offset_ms(others.len(), wall_ms, now_ms).unwrap_or(0);

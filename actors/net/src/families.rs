@@ -78,6 +78,11 @@ pub const SUCCESSION: u16 = 25;
 #[doc(hidden)]
 pub const SAMPLED_VNODE: u16 = 26;
 
+/// The confirmed time, and the deletions that may be forgotten: `old_data`. Both connections, one way. Not sent to
+/// releases that are known to lack it.
+#[doc(hidden)]
+pub const FORGOTTEN: u16 = 27;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

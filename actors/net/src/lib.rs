@@ -37,6 +37,7 @@ pub mod revocation;
 pub mod secret;
 mod socket;
 mod tls;
+mod tolerant;
 mod transfer;
 
 pub use error::{CallError, DialError, LinkError, NetworkError, SendError};

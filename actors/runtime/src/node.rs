@@ -70,6 +70,12 @@ struct ServiceStart {
     is_in_memory: bool,
     /// See [`Vnode::forgets_deletions_after`].
     forgets_after: Option<Duration>,
+    /// See [`Vnode::keeps_deletions_for`].
+    keeps_deletions_for: Option<Duration>,
+    /// See [`Vnode::FORGETS_BY_STABLE_TIME`].
+    forgets_by_stable_time: bool,
+    /// See [`Vnode::retention`].
+    retention: Vec<(&'static str, u64)>,
     module: TypeId,
     start: Start,
 }
@@ -115,6 +121,8 @@ impl NodeBuilder {
     /// Hosts module `V` with the configuration `config`.
     pub fn service<V: Vnode>(mut self, config: V::Config) -> Self {
         let forgets_after = V::forgets_deletions_after(&config);
+        let keeps_deletions_for = V::keeps_deletions_for(&config);
+        let retention = V::retention(&config);
         let start: Start = Box::new(move |node: Arc<NodeCore>| {
             let core = Arc::new(ServiceCore::<V>::new(node, config));
             let (for_master, for_repair) = (core.clone(), core.clone());
@@ -136,6 +144,9 @@ impl NodeBuilder {
             is_rare: false,
             is_in_memory: V::IN_MEMORY,
             forgets_after,
+            keeps_deletions_for,
+            forgets_by_stable_time: V::FORGETS_BY_STABLE_TIME,
+            retention,
             module: TypeId::of::<V>(),
             start,
         });

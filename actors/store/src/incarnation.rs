@@ -36,8 +36,6 @@ pub struct OldDataState {
     pub looks_for_twin: AtomicBool,
     /// The cluster has shown since this start that the data directory is an old copy.
     pub set_back: AtomicBool,
-    /// Set by every write that this node coordinates, and cleared while it sees a majority.
-    pub has_written: AtomicBool,
     /// There are other members, and none has been reached since this start.
     pub alone: AtomicBool,
 }

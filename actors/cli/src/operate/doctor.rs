@@ -216,6 +216,10 @@ impl Findings {
                 "see your program's 'entities recover', and docs/entity-operations.md",
             );
         }
+        if let Some(found) = &safety.tombstones_held {
+            let advice = "they take disk space until then; see 'A long absence' in docs/failures.md";
+            self.add("data", false, found.clone(), advice);
+        }
         for Difference { is_problem, text: found } in &safety.differences {
             self.add(
                 "settings",

@@ -1,7 +1,7 @@
 //! The task that keeps the [record of the cluster](crate::context::cluster_record) true. Every node adds the losses
-//! that it finds. The claimant records the program, and takes a raise of the number of copies through its steps.
+//! that it finds. The claimant records the program and the retention, and takes a raise of the number of copies through its steps.
 
-use crate::context::cluster_record::{self, COPIES_KEY, PROGRAM_KEY, Record};
+use crate::context::cluster_record::{self, COPIES_KEY, PROGRAM_KEY, RETENTION_KEY, Record, Retention};
 use crate::context::condition::{self, Condition};
 use crate::context::losses;
 use crate::context::metadata::change_here;
@@ -78,6 +78,9 @@ async fn update(node: &NodeCore, compared: &mut Runs) {
         if metadata.cluster() != cluster || Record::of(metadata).unwrap_or_default().copies != record.copies {
             return Ok(());
         }
+        if next.retention != record.retention {
+            cluster_record::put(metadata, RETENTION_KEY, &next.retention, at)?;
+        }
         cluster_record::put(metadata, COPIES_KEY, &next.copies, at)?;
         cluster_record::put(metadata, PROGRAM_KEY, &next.program, at)
     });
@@ -114,7 +117,23 @@ fn next_record(
     };
 
     let program = record.program.updated(&Vec::from_iter(admitted().map(|it| &it.program)));
-    copies.is_valid().then(|| Record { copies: Some(copies), program, lost: record.lost.clone() })
+    let retention = most_careful(admitted().map(|it| it.retention.as_ref()));
+    copies.is_valid().then(|| Record { copies: Some(copies), program, lost: record.lost.clone(), retention })
+}
+
+/// The largest value of each setting. A member that does not tell its settings may want to keep everything.
+fn most_careful<'a>(members: impl Iterator<Item = Option<&'a Retention>>) -> Retention {
+    let mut largest = Retention::new();
+    for member in members {
+        let Some(settings) = member else { return Retention::new() };
+        for (name, value) in settings {
+            let kept = largest.entry(name.clone()).or_default();
+            *kept = (*kept).max(*value);
+        }
+    }
+
+    largest.retain(|_, value| *value < u64::MAX);
+    largest
 }
 
 #[cfg(test)]
@@ -122,6 +141,14 @@ mod tests {
     use super::*;
     use ringwork_core::cluster::membership::Member;
     use ringwork_core::ids::ClusterId;
+
+    #[test]
+    fn the_member_that_keeps_most_decides() {
+        let of = |age, count| Retention::from([("age".to_owned(), age), ("count".to_owned(), count)]);
+        let members = [of(5, 1), of(30, u64::MAX)];
+        assert_eq!(most_careful(members.iter().map(Some)), [("age".to_owned(), 30)].into());
+        assert_eq!(most_careful([Some(&members[0]), None].into_iter()), Retention::new());
+    }
 
     #[test]
     fn the_first_record_is_made_although_a_member_has_a_provisional_one() {

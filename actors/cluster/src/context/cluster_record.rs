@@ -1,5 +1,5 @@
-//! What belongs to the cluster, and not to the settings of a node: its number of copies, its modules, and the keys
-//! that it has lost. The record is a namespace of the metadata. This module has its format, and the form in which
+//! What belongs to the cluster, and not to the settings of a node: its number of copies, its modules, its retention,
+//! and the keys that it has lost. The record is a namespace of the metadata. This module has its format, and the form in which
 //! requests read it.
 
 use crate::context::node_core::NodeCore;
@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, Weak};
 pub const NAMESPACE: &str = "cluster";
 pub(crate) const COPIES_KEY: &str = "copies";
 pub(crate) const PROGRAM_KEY: &str = "program";
+pub(crate) const RETENTION_KEY: &str = "retention";
 /// The name of a module follows. The value has a bit for each range.
 const LOST_PREFIX: &str = "lost.";
 
@@ -53,6 +54,9 @@ impl Program {
     }
 }
 
+/// Settings that delete data, by name. A larger value keeps more, and `u64::MAX` everything.
+pub type Retention = BTreeMap<String, u64>;
+
 /// The content of the namespace.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
@@ -63,6 +67,8 @@ pub struct Record {
     pub program: Program,
     /// What is lost on all replicas, until an operator accepts that.
     pub lost: LostRanges,
+    /// The most that any member wants to keep. A setting that is not listed deletes nothing.
+    pub retention: Retention,
 }
 
 impl Record {
@@ -72,6 +78,8 @@ impl Record {
         let all_copies =
             entries.siblings(COPIES_KEY).filter_map(|version| serde_json::from_slice(&version.value).ok());
         let program = entries.value(PROGRAM_KEY).and_then(|value| serde_json::from_slice(value).ok());
+
+        let retention = entries.value(RETENTION_KEY).and_then(|value| serde_json::from_slice(value).ok());
 
         // Several nodes may record losses at once, and all of them count.
         let mut lost = LostRanges::new();
@@ -86,6 +94,7 @@ impl Record {
             copies: all_copies.filter(|copies: &Copies| copies.is_valid()).max(),
             program: program.unwrap_or_default(),
             lost,
+            retention: retention.unwrap_or_default(),
         })
     }
 
@@ -141,6 +150,8 @@ pub struct OwnSetup {
     pub copies: usize,
     /// What it runs.
     pub program: Program,
+    /// The settings by which its modules delete data.
+    pub retention: Retention,
     /// Those of its modules that keep their data in the store.
     pub durable_modules: Vec<&'static str>,
     /// The modules that have data in its store, and do not run.

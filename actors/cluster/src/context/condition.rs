@@ -1,9 +1,10 @@
 //! What a member says about itself when it is asked: its setup, and what it still has to catch up on. Unlike gossip,
 //! the answer is of this moment, and shows that the member is alive.
 
-use crate::context::cluster_record::Program;
+use crate::context::cluster_record::{Program, Retention};
 use crate::context::losses::missing_here;
 use crate::context::node_core::NodeCore;
+use crate::context::stability;
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
@@ -33,6 +34,10 @@ pub(crate) struct Condition {
     /// The stamp of the cluster state in which it has completed the present step of a raise, if it has.
     pub(crate) step_completed_in: Option<u64>,
     pub(crate) program: Program,
+    /// `None` for releases up to 0.3.0.
+    pub(crate) retention: Option<Retention>,
+    /// Why it holds the stable time back.
+    pub(crate) holds_tombstones: Option<String>,
     pub(crate) dormant_modules: BTreeSet<String>,
     pub(crate) missing: Vec<(Partition, Missing)>,
     /// Why no other node should stop now.
@@ -59,6 +64,8 @@ impl Condition {
             copies,
             step_completed_in: copies.and_then(|copies| step_completed_in(node, copies)),
             program: own.program.clone(),
+            retention: Some(own.retention.clone()),
+            holds_tombstones: stability::obstacle(node).map(str::to_owned),
             dormant_modules: own.dormant_modules.clone(),
             missing: missing_here(node).into_iter().collect(),
             obstacles,

@@ -6,6 +6,7 @@ use crate::context::entity_hooks::EntityHooks;
 use crate::context::links::Links;
 use crate::context::quarantine::Quarantine;
 use crate::context::receipts::Receipts;
+use crate::context::stability::Times;
 use crate::context::tells::TellQueues;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -107,6 +108,9 @@ pub struct Modules {
     /// What the modules share with the links to other clusters.
     pub links: Links,
     pub(crate) receipts: Receipts,
+    /// The times by which modules may destroy data.
+    #[doc(hidden)]
+    pub times: Times,
     backlog_checks: Mutex<Vec<BacklogCheck>>,
     /// They hold the node, so the stop removes them.
     pub entity_hooks: ArcSwapOption<EntityHooks>,

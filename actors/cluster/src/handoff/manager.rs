@@ -558,7 +558,8 @@ async fn merge_generation(
         let Some(snapshot) = found else { continue };
 
         let (items_max, bytes_max) = (BATCH_ITEMS_MAX, BATCH_BYTES_MAX);
-        let mut range = ScanRange { after: None, items_max, bytes_max, filter: filter.clone() };
+        let mut range =
+            ScanRange { after: None, items_max, bytes_max, filter: filter.clone(), with_owner_rows: false };
         loop {
             let scanned = service.scan(snapshot.clone(), range.clone()).await?;
             let held = node.ring.load().ownership(into).filter(|ownership| ownership.holder == node.id);

@@ -38,7 +38,7 @@ async fn is_empty(
     context.node.storage.barrier(false).await.ok()?;
     let snapshot = sealed_snapshot(&context.node.generations, name, source, plan.generation.number).ok()?;
     let Some(snapshot) = snapshot else { return Some(true) };
-    let first = ScanRange { after: None, items_max: 1, bytes_max: 1, filter: None };
+    let first = ScanRange { after: None, items_max: 1, bytes_max: 1, filter: None, with_owner_rows: false };
     let scanned = context.by_name(name)?.scan(snapshot, first).await.ok()?;
     Some(scanned.items.is_empty() && scanned.unreadable == 0)
 }

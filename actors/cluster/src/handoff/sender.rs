@@ -8,7 +8,7 @@ use crate::cluster::ring_manager::RingMessage;
 use crate::context::handoff_monitor::{Direction, End, TransferLine};
 use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch::{self, HeldPartition};
-use crate::partition::vnode::Fetched;
+use crate::partition::vnode::{Fetched, moves_owner_rows};
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::handoff::message::ForReceiver;
 use ringwork_core::handoff::sending::Flip;
@@ -232,7 +232,14 @@ impl HandoffSender {
 
             SendingEffect::Scan { after, items_max, bytes_max } => {
                 let items_max = items_max.min(most);
-                let range = ScanRange { after: None, items_max, bytes_max, filter: self.filter.clone() };
+                let with_owner_rows = plan.kind == Kind::Ownership && moves_owner_rows(&context.node);
+                let range = ScanRange {
+                    after: None,
+                    items_max,
+                    bytes_max,
+                    filter: self.filter.clone(),
+                    with_owner_rows,
+                };
                 let snapshots = self.snapshots.clone();
                 self.actor_link(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
             }

@@ -5,8 +5,9 @@ use crate::cluster::compatibility::dormant_text;
 use crate::context::cluster_record::{self, Record};
 use crate::context::condition::{self, Condition};
 use crate::context::node_core::NodeCore;
+use crate::context::stability::admitted;
 use crate::context::{losses, metadata};
-use ringwork_core::cluster::membership::{Before, ClusterState, Status};
+use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::advice::PROGRAM;
@@ -21,6 +22,9 @@ use std::time::Duration;
 /// For this long after a start, a member that seems down may only not have been heard yet.
 const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(10);
 
+/// After this many rounds without a result, operators are told. That is six hours by default.
+const ROUNDS_MISSED_MAX: u32 = 6;
+
 type Conditions = BTreeMap<NodeId, Condition>;
 
 /// Whether any one node may stop now.
@@ -34,6 +38,9 @@ pub struct Safety {
     pub lost: BTreeMap<String, Vec<u16>>,
     /// How members differ from the cluster in their program or their number of copies.
     pub differences: Vec<Difference>,
+    /// Why tombstones have not expired for a long time, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tombstones_held: Option<String>,
 }
 
 /// One of [`Safety::differences`].
@@ -64,6 +71,7 @@ impl Safety {
             obstacles,
             lost,
             differences: differences(node, &state, &conditions),
+            tombstones_held: tombstones_held(node, &state, &conditions),
         }
     }
 }
@@ -99,11 +107,6 @@ fn all_losses(node: &NodeCore, conditions: &Conditions) -> LostRanges {
     lost
 }
 
-fn admitted(state: &ClusterState) -> impl Iterator<Item = NodeId> {
-    let is_waiting = |status| matches!(status, Status::Joining | Status::Down(Before::Joining));
-    state.members().filter(move |(_, member)| !is_waiting(member.status())).map(|(member, _)| member)
-}
-
 /// Members that do not answer come first, because the others often wait for them.
 fn obstacles_of_members(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<String> {
     let behind = state.waiting_for(state.stamp());
@@ -128,6 +131,33 @@ fn obstacles_of_members(node: &NodeCore, state: &ClusterState, conditions: &Cond
             .extend(condition.obstacles.iter().map(|why| format!("at {}, {why}", state.name_of(member))));
     }
     obstacles
+}
+
+/// Names what has held the stable time back for many rounds.
+fn tombstones_held(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Option<String> {
+    let (age, interval) = node.modules.times.age_and_interval();
+    if age < interval * ROUNDS_MISSED_MAX {
+        return None;
+    }
+
+    let silent = admitted(state).find_map(|member| {
+        let why = match conditions.get(&member) {
+            Some(Condition { retention: Some(_), .. }) => return None,
+            None if !condition::is_of_earlier_release(node, member) => "does not answer",
+            _ => "runs an earlier release",
+        };
+        Some(format!("{} {why}", state.name_of(member)))
+    });
+    let busy = conditions.iter().find_map(|(member, condition)| {
+        Some(format!("at {}, {}", state.name_of(*member), condition.holds_tombstones.as_ref()?))
+    });
+
+    let why = silent.or(busy).unwrap_or_else(|| "not all replicas have been compared yet".to_owned());
+    let age = match age.as_secs() {
+        seconds @ ..7200 => format!("{seconds} s"),
+        seconds => format!("{} hours", seconds / 3600),
+    };
+    Some(format!("no tombstones have expired for {age}: {why}"))
 }
 
 /// Describes a raise of the number of copies that is under way, or is about to begin.

@@ -5,7 +5,7 @@
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
-use crate::partition::vnode::encode_item;
+use crate::partition::vnode::{encode_item, fold_of};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{ClusterId, Generation, Partition};
@@ -65,6 +65,8 @@ pub struct ScanRange {
     pub bytes_max: usize,
     /// Only items that pass this filter.
     pub(crate) filter: Option<Filter>,
+    /// See [`Vnode::OWNER_ROWS`].
+    pub(crate) with_owner_rows: bool,
 }
 
 /// The result of merging items.
@@ -233,7 +235,7 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
     let skipped_before = snapshot.unreadable();
     let mut skipped_through = None;
     let folded = catch_unwind(AssertUnwindSafe(|| {
-        V::fold(snapshot, &keys, &mut |item| {
+        fold_of::<V>(range.with_owner_rows)(snapshot, &keys, &mut |item| {
             if scanned.items.len() >= range.items_max || bytes >= range.bytes_max {
                 more = true;
                 return Flow::Break(());
@@ -324,6 +326,7 @@ impl<V: Vnode> Collecting for GenerationCollector<V> {
                     open.host.committed(Sequence(committed));
 
                     let merge = AssertUnwindSafe(|| {
+                        open.vnode.note_time(service.node.clock.wall_ms());
                         items.into_iter().try_for_each(|item| open.vnode.merge(item).map(drop))
                     });
                     match catch_unwind(merge) {

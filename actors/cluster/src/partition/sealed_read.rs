@@ -8,6 +8,7 @@ use crate::partition::service_core::ServiceCore;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::handoff::GenerationId;
 use ringwork_core::ids::{Dot, Partition, ReplicaId};
+use ringwork_core::internal::Horizon;
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::vnode::{After, Host, Outcome, Turn, TurnPlace, Vnode};
 use ringwork_core::routing::quorum::Refusal;
@@ -138,6 +139,10 @@ struct Reader<'a>(&'a NodeCore);
 impl Host for Reader<'_> {
     fn stamp_above(&mut self, above: HybridTime) -> Stamp {
         self.0.stamp_above(above)
+    }
+
+    fn horizon(&self) -> Option<Horizon> {
+        Some(self.0.horizon())
     }
 
     fn dot(&mut self) -> Dot {

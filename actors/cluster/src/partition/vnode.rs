@@ -19,6 +19,7 @@ use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::{MasterMessage, VnodeMaster};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{Dot, Partition};
+use ringwork_core::internal::Horizon;
 use ringwork_core::internal::quarantine::{MethodCall, NamedCall};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
@@ -49,7 +50,7 @@ pub(crate) use actor::{Freeze, Route, Stop, Thaw};
 pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
-pub(crate) use handoff::{Fetched, HandoffTask, Marking, Retire, encode_item};
+pub(crate) use handoff::{Fetched, HandoffTask, Marking, Retire, encode_item, fold_of, moves_owner_rows};
 use ringwork_store::changed_keys::StoredMarks;
 use ringwork_store::incarnation::Incarnation;
 pub(crate) use trees::{TreeTask, Trees};
@@ -149,6 +150,18 @@ impl Host for TurnHost<'_> {
 
     fn stamp_above(&mut self, above: HybridTime) -> Stamp {
         self.node.stamp_above(above)
+    }
+
+    fn horizon(&self) -> Option<Horizon> {
+        Some(self.node.horizon())
+    }
+
+    fn retention_of_cluster(&self, setting: &str) -> u64 {
+        self.node.record().current().retention.get(setting).copied().unwrap_or(u64::MAX)
+    }
+
+    fn earlier_run_ms(&self) -> u64 {
+        self.node.modules.times.earlier_run_ms()
     }
 
     fn dot(&mut self) -> Dot {
@@ -280,6 +293,7 @@ impl<V: Vnode> RunningVnode<V> {
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
+            vnode.note_time(place.now_ms);
             let value = body(vnode, &mut turn);
             (value, turn.finish())
         }));
@@ -294,6 +308,9 @@ impl<V: Vnode> RunningVnode<V> {
                 }
                 if let Some(actor_link) = &mut self.actor_link {
                     actor_link.after_turn(&mut state.vnode);
+                }
+                if self.dirty_keys.is_some() {
+                    self.mark_owner_rows(&mut writes);
                 }
                 self.take_changes(changes);
                 Ok(TurnOutput { value, effects, call, sealed: TurnWrites { writes, sequence, wait_for } })

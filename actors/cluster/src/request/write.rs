@@ -22,7 +22,6 @@ use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use smallvec::SmallVec;
 use std::future::poll_fn;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
@@ -186,12 +185,6 @@ impl<V: Vnode> WriteGather<V> {
         sending: SendOptions,
     ) -> Arc<Self> {
         debug_assert!(items.is_empty() || command.is_none());
-
-        // Reading first keeps the threads from contending for the flag.
-        let has_written = &service.core().node.old_data.has_written;
-        if !has_written.load(Ordering::Relaxed) {
-            has_written.store(true, Ordering::Relaxed);
-        }
 
         let replicas = preflist.len();
         let parts = items.len() + usize::from(command.is_some());

@@ -94,6 +94,16 @@ impl ClockReadings {
         self.readings.contains_key(&node)
     }
 
+    /// The earliest and the latest time that the clock of a member can show at this moment.
+    #[doc(hidden)]
+    pub fn range_of(&self, node: NodeId, moment_ms: u64) -> Option<(u64, u64)> {
+        let reading = self.readings.get(&node)?;
+        Some((
+            moment_ms.saturating_add_signed(reading.least_ms),
+            moment_ms.saturating_add_signed(reading.most_ms),
+        ))
+    }
+
     /// The limits of this node's wall clock in a cluster with this number of other members.
     pub fn bounds(&self, others: usize) -> Bounds {
         let majority = majority_beside(others);

@@ -3,6 +3,9 @@
 //! began before the oldest deletions that are still remembered, this node's data must not be used.
 //!
 //! Nobody knows of a period in which all nodes were off, so such a cluster starts normally.
+//!
+//! This matters only where tombstones expire by a clock: in releases up to 0.3.0, and in hand-written modules that do
+//! not use the stable time (see `stability`).
 
 use crate::ids::ClusterId;
 use serde::{Deserialize, Serialize};
@@ -24,7 +27,7 @@ impl Retention {
 
     /// Shorter gaps do not count, because nodes are never stopped at the same moment. An hour for ten days.
     fn gap_ms_max(self) -> u64 {
-        (self.keep_ms / 240).max((self.keep_ms / 4).min(10_000))
+        super::stability::round_interval_ms(self.keep_ms)
     }
 
     /// How often a node has to store what it knows.
@@ -134,6 +137,13 @@ impl Uptime {
         self.majority.add(&theirs.majority.periods, retention);
         Ok(())
     }
+
+    /// As [`Self::merge`], but only what a majority has done counts. So a node that once served alone cannot make all
+    /// others outdated.
+    #[doc(hidden)]
+    pub fn merge_majority(&mut self, theirs: &Self, now_ms: u64, retention: Retention) -> Result<(), u64> {
+        self.merge(&Self { any: theirs.majority.clone(), ..theirs.clone() }, now_ms, retention)
+    }
 }
 
 #[cfg(test)]
@@ -192,6 +202,14 @@ mod tests {
             }
             assert_eq!(may_return(&off, &lone, 35.0), !has_written);
         }
+    }
+
+    #[test]
+    fn a_node_that_served_alone_does_not_outdate_the_majority() {
+        let mut majority = ran(&[(0.0, 1.0, true), (2.0, 12.0, true)]);
+        let mut lone = ran(&[(0.0, 1.0, true), (1.0, 2.0, false)]);
+        assert_eq!(majority.merge_majority(&lone, ms(12.5), TEN_DAYS), Ok(()));
+        assert!(lone.merge_majority(&majority, ms(12.5), TEN_DAYS).is_err());
     }
 
     #[test]

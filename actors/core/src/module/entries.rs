@@ -82,7 +82,8 @@ pub struct OfEntries<M: EntryModule> {
     news: Option<Vec<EntryUpdate>>,
     /// The last turn that has written something. The actor's replies may depend on it.
     written: Sequence,
-    now_ms: u64,
+    /// The stable time of the last command. Removals expire by it.
+    stable_ms: u64,
     /// When the first removal can be forgotten, as far as is known.
     due_ms: u64,
 }
@@ -118,7 +119,7 @@ impl<M: EntryModule> OfEntries<M> {
         let before = self.items.get_once(&item.key())?;
         let (after, merged, is_unmixed) = match &before {
             // Replicas that have forgotten a removal must not get it back from those that are about to.
-            None if item.is_over(self.now_ms) => return Ok((item, Merged::Absorbed, true)),
+            None if item.is_over(self.stable_ms) => return Ok((item, Merged::Absorbed, true)),
             None => (item, Merged::Changed, true),
             Some(before) => {
                 let after = before.clone().join(item.clone());
@@ -218,8 +219,8 @@ impl<M: EntryModule> OfEntries<M> {
 
     /// Finds the next items that can be forgotten, on the worker pool.
     fn sweep(&mut self, after: Option<Blob>, turn: &mut Turn<'_, Self>) -> Outcome<Self> {
-        let now_ms = self.now_ms;
-        if after.is_none() && now_ms < self.due_ms {
+        let stable_ms = self.stable_ms;
+        if after.is_none() && stable_ms < self.due_ms {
             turn.later(SWEEP_EVERY, EntriesCommand::Sweep(None));
             return Outcome::Nothing;
         }
@@ -235,7 +236,7 @@ impl<M: EntryModule> OfEntries<M> {
             let mut visited = 0;
             Items::fold(snapshot, &KeyRange { start, end: Bound::Unbounded }, &mut |item: Stored<M>| {
                 match item.due_ms() {
-                    Some(due_ms) if due_ms <= now_ms => keys.push(item.key().into()),
+                    Some(due_ms) if due_ms <= stable_ms => keys.push(item.key().into()),
                     due_ms => next_ms = next_ms.min(due_ms.unwrap_or(u64::MAX)),
                 }
                 visited += 1;
@@ -247,7 +248,7 @@ impl<M: EntryModule> OfEntries<M> {
     }
 
     fn forget(&mut self, key: Blob) -> Result<(), ItemsError> {
-        let is_due = |item: &Stored<M>| item.due_ms().is_some_and(|due_ms| due_ms <= self.now_ms);
+        let is_due = |item: &Stored<M>| item.due_ms().is_some_and(|due_ms| due_ms <= self.stable_ms);
         let Some(item) = self.items.get_once(&key)?.filter(is_due) else { return Ok(()) };
 
         self.items.forget(&item);
@@ -260,6 +261,7 @@ impl<M: EntryModule> OfEntries<M> {
 
 impl<M: EntryModule> Vnode for OfEntries<M> {
     const SERVICE: &'static str = service_name(M::SERVICE);
+    const FORGETS_BY_STABLE_TIME: bool = true;
     const IN_MEMORY: bool = !M::DURABLE;
     const OUTBOX: Option<Outbox<Self>> = Some(Outbox {
         command: EntriesCommand::Job,
@@ -278,7 +280,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
 
     fn init(partition: Partition, _: &M::Config, store: Keyspace) -> Result<Self, ItemsError> {
         let items = Items::over(store);
-        Ok(Self { partition, items, news: None, written: Sequence(0), now_ms: 0, due_ms: 0 })
+        Ok(Self { partition, items, news: None, written: Sequence(0), stable_ms: 0, due_ms: 0 })
     }
 
     fn actors(config: &M::Config) -> Option<Box<dyn Any + Send + Sync>> {
@@ -286,7 +288,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ItemsError> {
-        self.now_ms = turn.now_ms();
+        self.stable_ms = turn.stable_ms();
         turn.later(SWEEP_EVERY, EntriesCommand::Sweep(None));
         Ok(())
     }
@@ -309,7 +311,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         command: Self::Command,
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, ItemsError> {
-        self.now_ms = turn.now_ms();
+        self.stable_ms = turn.stable_ms();
 
         Ok(match command {
             // Calls get here only in a sealed generation, which has no actor. If it has entries of the key, the
@@ -341,7 +343,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
             EntriesCommand::Forget { keys, after, next_ms } => {
                 keys.into_iter().try_for_each(|key| self.forget(key))?;
                 // Passes are some minutes apart, however many removals become due.
-                let earliest_ms = self.now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2);
+                let earliest_ms = self.stable_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2);
                 self.due_ms = self.due_ms.min(next_ms.max(earliest_ms));
                 turn.later(
                     if after.is_some() { SWEEP_PAUSE } else { SWEEP_EVERY },

@@ -20,6 +20,7 @@ pub use saved::SavedItems;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Boot, NodeId, Partition};
 use crate::module::call_id::CallId;
+use crate::module::horizon::Horizon;
 use crate::module::item::ItemFields;
 use crate::module::item::record::{REMOVAL_KEPT, Record};
 use crate::module::item::value;
@@ -263,15 +264,15 @@ impl<I: ItemFields> Wire for ItemsReply<I> {}
 /// The vnode of an [`ItemModule`]: a program hosts `OfItems<M>`.
 pub struct OfItems<M: ItemModule> {
     items: Items<Record<M::Item>>,
-    /// The time of the last turn that had one: what is over by then is treated as if it were not there.
-    now_ms: u64,
+    /// That of the last command: what is over by then is treated as if it were not there.
+    horizon: Horizon,
     /// When the first item can be deleted, as far as is known.
     due_ms: u64,
 }
 
 impl<M: ItemModule> OfItems<M> {
     fn get(&self, key: &[u8]) -> Result<Option<Record<M::Item>>, ItemsError> {
-        Ok(self.items.get(key)?.filter(|record| !record.is_over(self.now_ms)))
+        Ok(self.items.get(key)?.filter(|record| !record.is_over(self.horizon)))
     }
 
     /// When the item was last removed. Also works if its fields cannot be read.
@@ -291,8 +292,8 @@ impl<M: ItemModule> OfItems<M> {
             stored => stored?,
         };
 
-        let before = stored.clone().filter(|stored| !stored.is_over(self.now_ms));
-        if record.is_over(self.now_ms) {
+        let before = stored.clone().filter(|stored| !stored.is_over(self.horizon));
+        if record.is_over(self.horizon) {
             return Ok((before.unwrap_or(record), Merged::Absorbed));
         }
         let (after, merged) = match before {
@@ -319,6 +320,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         let () = Runs::<M>::NAMES_DIFFER;
         service_name(M::SERVICE)
     };
+    const FORGETS_BY_STABLE_TIME: bool = true;
     const OUTBOX: Option<Outbox<Self>> = Some(jobs::outbox());
     type Config = ();
     type Command = ItemsCommand<M::Item>;
@@ -328,12 +330,12 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     type Error = ItemsError;
 
     fn init(_: Partition, _: &(), store: Keyspace) -> Result<Self, ItemsError> {
-        Ok(Self { items: Items::over(store), now_ms: 0, due_ms: 0 })
+        Ok(Self { items: Items::over(store), horizon: Horizon::default(), due_ms: 0 })
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ItemsError> {
         // Items can arrive before the first command, and must not be joined with those that have expired.
-        self.now_ms = turn.now_ms();
+        self.horizon = turn.horizon();
         turn.later(sweep::EVERY, ItemsCommand::Sweep(Sweep::Look));
         Ok(())
     }
@@ -343,7 +345,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     }
 
     fn forgets_deletions_after(_: &()) -> Option<Duration> {
-        Some(REMOVAL_KEPT)
+        Some(crate::knobs::removals_kept(REMOVAL_KEPT))
     }
 
     fn handle_command(
@@ -351,7 +353,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         command: Self::Command,
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, ItemsError> {
-        self.now_ms = turn.now_ms();
+        self.horizon = turn.horizon();
 
         let reply = match command {
             ItemsCommand::Run { name, body, .. } if name == jobs::CLAIM => self.claim(&body, turn)?,
@@ -360,7 +362,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             }
             ItemsCommand::Run { key, name, body, .. } if name == listed::LAST => {
                 let (before, most) = codec::decode(&body).map_err(ItemsError::Command)?;
-                return Ok(listed::list(key, before, Direction::Descending, most, false, self.now_ms));
+                return Ok(listed::list(key, before, Direction::Descending, most, false, turn));
             }
             ItemsCommand::Run { key, name, body, asked_at, is_again } => {
                 match Runs::<M>::command_named(&name) {
@@ -391,7 +393,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             }
             ItemsCommand::Get(key) => ItemsReply::Records(self.get(&key)?.into_iter().collect()),
             ItemsCommand::List { key, after, most, only_free } => {
-                return Ok(listed::list(key, after, Direction::Ascending, most, only_free, self.now_ms));
+                return Ok(listed::list(key, after, Direction::Ascending, most, only_free, turn));
             }
             ItemsCommand::Sweep(sweep) => return self.sweep(sweep, turn),
         };

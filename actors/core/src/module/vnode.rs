@@ -10,6 +10,7 @@ use crate::clock::dotted::CausalContext;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Dot, Partition};
 use crate::limits::{LATER_COMMANDS_MAX, SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
+use crate::module::horizon::Horizon;
 use crate::module::keyspace::{Keyspace, Snapshot};
 use crate::module::outbox::Outbox;
 use crate::module::question::Question;
@@ -147,6 +148,13 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// refuses writes for a short time, because clients may have given up on them and written something newer
     /// elsewhere.
     const REFUSES_OLD_WRITES: bool = true;
+    /// Whether the module expires its tombstones by [`Turn::stable_ms`], and not by the clock. A node can then return
+    /// with its data after an absence of any length.
+    const FORGETS_BY_STABLE_TIME: bool = false;
+    /// The prefix of rows that are no items, but have to move to the partition's next owner. See
+    /// [`Self::fold_for_new_owner`].
+    #[doc(hidden)]
+    const OWNER_ROWS: Option<&'static [u8]> = None;
     /// Whether the keyspaces are kept in memory only, and refilled from the other replicas after a start.
     #[doc(hidden)]
     const IN_MEMORY: bool = false;
@@ -198,6 +206,24 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
         visit: VisitItem<'_, Self::Item>,
     ) -> Result<(), Self::Error>;
 
+    /// As [`Self::fold`], for a transfer of ownership. It also visits the rows below [`Self::OWNER_ROWS`], each in the
+    /// form of an item with the key of the row.
+    #[doc(hidden)]
+    fn fold_for_new_owner(
+        snapshot: &Snapshot,
+        range: &KeyRange,
+        visit: VisitItem<'_, Self::Item>,
+    ) -> Result<(), Self::Error> {
+        Self::fold(snapshot, range, visit)
+    }
+
+    /// Called with the wall clock before each turn, for modules whose merges need the time.
+    #[doc(hidden)]
+    #[inline]
+    fn note_time(&mut self, now_ms: u64) {
+        let _ = now_ms;
+    }
+
     /// Whether there are no items to hand off.
     fn is_empty(&self) -> Result<bool, Self::Error>;
 
@@ -216,8 +242,16 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
         false
     }
 
-    /// How long replicas remember that something was deleted; `None` if for ever. A node that was away for longer
-    /// refuses to serve, because it would bring deleted data back.
+    /// The settings by which the module deletes data, each with its name and a number that is larger if more is kept.
+    /// See [`Turn::retention_of_cluster`].
+    #[doc(hidden)]
+    fn retention(config: &Self::Config) -> Vec<(&'static str, u64)> {
+        let _ = config;
+        Vec::new()
+    }
+
+    /// How long replicas remember that something was deleted; `None` if for ever. A node whose data is older refuses
+    /// to serve, because it would bring deleted data back.
     fn forgets_deletions_after(config: &Self::Config) -> Option<Duration> {
         let _ = config;
         None
@@ -342,6 +376,22 @@ pub trait Host {
         let _ = (key, name, arguments);
         Ok(())
     }
+    /// The times by which data may be destroyed; `None` if the wall clock is trusted.
+    #[doc(hidden)]
+    fn horizon(&self) -> Option<Horizon> {
+        None
+    }
+    /// See [`Turn::retention_of_cluster`].
+    #[doc(hidden)]
+    fn retention_of_cluster(&self, setting: &str) -> u64 {
+        let _ = setting;
+        0
+    }
+    /// See [`Turn::earlier_run_ms`].
+    #[doc(hidden)]
+    fn earlier_run_ms(&self) -> u64 {
+        0
+    }
 }
 
 /// One uninterrupted run of a command at a vnode. It gives access to the host and collects the effects of the command.
@@ -406,6 +456,36 @@ impl<'a, V: Vnode> Turn<'a, V> {
     /// The wall clock at the start of the turn, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.place.now_ms
+    }
+
+    /// The time by which to delete values that have expired. A majority of the members has reached it, so one wrong
+    /// clock deletes nothing. It is 0 while a new node has not heard a majority.
+    pub fn confirmed_ms(&self) -> u64 {
+        self.horizon().confirmed_ms
+    }
+
+    /// The time by which to expire tombstones. All deletions before it have reached every replica, and no hint or
+    /// transfer has an older copy. It stands still while a member is away. See [`Vnode::FORGETS_BY_STABLE_TIME`].
+    pub fn stable_ms(&self) -> u64 {
+        self.horizon().stable_ms
+    }
+
+    pub(crate) fn horizon(&self) -> Horizon {
+        let Some(horizon) = self.host.horizon() else { return Horizon::at(self.place.now_ms) };
+        let confirmed_ms = horizon.confirmed_ms.min(self.place.now_ms);
+        Horizon { confirmed_ms, stable_ms: horizon.stable_ms.min(confirmed_ms) }
+    }
+
+    /// The largest value that any member has for a setting of [`Vnode::retention`]; `u64::MAX` while that is unknown.
+    #[doc(hidden)]
+    pub fn retention_of_cluster(&self, setting: &str) -> u64 {
+        self.host.retention_of_cluster(setting)
+    }
+
+    /// The time of the last commit before this node's start. It is ahead of the clock if that was set back.
+    #[doc(hidden)]
+    pub fn earlier_run_ms(&self) -> u64 {
+        self.host.earlier_run_ms()
     }
 
     /// The vnode's partition.

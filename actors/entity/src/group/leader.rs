@@ -211,6 +211,11 @@ impl Leader {
         self.local.node.clock.wall_ms()
     }
 
+    /// The time by which receipts and history expire. A leader whose clock is ahead must not remove them early.
+    fn confirmed_ms(&self) -> u64 {
+        self.local.node.horizon().confirmed_ms.min(self.now_ms())
+    }
+
     fn require_upgrade(&self, what: &str) -> Result<(), EntityError> {
         self.upgrade.clone().map_err(|outdated| EntityError::before_upgrade(what, &outdated))
     }

@@ -46,6 +46,7 @@ impl CertificateMonitor {
     /// Returns false when the node has ended.
     fn check(&mut self, node: &Weak<NodeCore>) -> bool {
         let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) else { return false };
+        self.certificates.set_confirmed_ms(node.horizon().confirmed_ms);
         match self.certificates.read_again() {
             Ok(changed) => {
                 self.trouble = None;

@@ -2,13 +2,17 @@
 //!
 //! - Members tell each other the number of their last acknowledged commit. If one has heard a later number than the
 //!   store has, the disk was rolled back, and the node fetches its data again.
-//! - If the node has missed deletions that are forgotten by now ([`Uptime`]), it ends. The message that shows this is
-//!   the first one on each connection, so the node has not exchanged any data by then.
+//! - If the data is older than the tombstones of another member, the node ends. The messages that show this are the
+//!   first ones on each connection, so the node has not exchanged any data by then. Tombstones wait for absent members
+//!   ([`Times`]), so this needs an old copy of the disk, or a release or module that expires them by its clock
+//!   ([`Uptime`]).
 
 use ringwork_cluster::context::node_core::{Ending, NodeCore, RingNotice};
+use ringwork_cluster::context::stability::Times;
 use ringwork_core::cluster::uptime::{Retention, Uptime};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::features::STABLE_TIME;
 use ringwork_core::internal::scale::{FAN_OUT_MAX, successors};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Kind, codec};
@@ -119,8 +123,8 @@ impl OldDataCheck {
             let cluster = node.ring.load().state().cluster();
             let now_ms = node.clock.wall_ms();
             let sees_majority = sees_majority(&node);
-            let has_written = node.old_data.has_written.fetch_and(!sees_majority, Ordering::Relaxed);
-            self.known().uptime.note_running(cluster, now_ms, (sees_majority, has_written), self.retention());
+            // Serving alone is not recorded: members of earlier releases would exit for having missed it.
+            self.known().uptime.note_running(cluster, now_ms, (sees_majority, false), self.retention());
 
             let situation = Some((cluster, sees_majority));
             let is_due =
@@ -162,8 +166,31 @@ impl OldDataCheck {
         written.inspect_err(|error| tracing::warn!(%error, "cannot record that the node runs")).is_ok()
     }
 
+    /// Sends a member all that shows old data. This must come first on a new connection.
+    pub(super) fn greet(&self, node: &NodeCore, to: NodeId, channel: Channel) {
+        if !node.metadata.current().is_known_to_lack(STABLE_TIME, &[to])
+            && let Some((network, forgotten)) = node.network().zip(Times::forgotten(node))
+        {
+            let encode = |out: &mut Vec<u8>| codec::encode_into(&forgotten, out);
+            let _ = network.send(to, channel, families::FORGOTTEN, families::VERSION, encode);
+        }
+        self.tell(node, to, channel);
+    }
+
+    /// Takes in which deletions a member may have forgotten.
+    pub(super) fn hear_forgotten(&self, node: &NodeCore, from: NodeId, body: &[u8]) {
+        let Ok(forgotten) = codec::decode(body) else {
+            return node.telemetry.requests_unreadable.increment();
+        };
+        if let (Err(ago), Some(keep)) = (Times::hear(node, &forgotten), self.keep)
+            && !planted(Mutant::IgnoreAbsence)
+        {
+            self.end(node, from, ago, keep);
+        }
+    }
+
     /// Sends this node's progress to a member. Without a connection it is sent when there is one.
-    pub(super) fn tell(&self, node: &NodeCore, to: NodeId, channel: Channel) {
+    fn tell(&self, node: &NodeCore, to: NodeId, channel: Channel) {
         let Some(network) = node.network() else { return };
         let own = (node.boot, node.storage.last_acknowledged());
         let progress = {
@@ -185,14 +212,17 @@ impl OldDataCheck {
         let Ok(Progress { uptime, now_ms, own, yours }) = codec::decode(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
+        let keep = node.modules.times.kept_by_clock();
         let merged = {
             let mut known = self.known();
             let [latest, previous] = known.heard.entry(from).or_default();
             *previous = latest.replace(own).filter(|(boot, _)| *boot != own.0).or(*previous);
-            // One clock that is far ahead must not end a node.
-            known.uptime.merge(&uptime, now_ms.min(node.clock.wall_ms()), self.retention())
+
+            // One clock that is far ahead must not end a node. If tombstones wait for this node, no absence is too long.
+            let now_ms = keep.map_or(0, |_| now_ms.min(node.clock.wall_ms()));
+            known.uptime.merge_majority(&uptime, now_ms, self.retention())
         };
-        if let (Err(ago_ms), Some(keep)) = (merged, self.keep)
+        if let (Err(ago_ms), Some(keep)) = (merged, keep)
             && !planted(Mutant::IgnoreAbsence)
         {
             return self.end(node, from, Duration::from_millis(ago_ms), keep);
@@ -220,8 +250,8 @@ impl OldDataCheck {
             seconds => format!("{:.1} days", seconds as f64 / 86_400.0),
         };
         node.end(Ending::Failed(format!(
-            "this node was away for too long: node {} knows that the cluster ran without it {} ago, and deletions are \
-             remembered for {}, so deleted data would come back. Way out: move 'store' out of its data directory and \
+            "this node was away for too long, or has an old copy of its data: node {} knows of deletions since {} ago \
+             that it lacks, and deletions are remembered for {}, so deleted data would come back. Way out: move 'store' out of its data directory and \
              start it with --rebuild. If several nodes say this, read docs/failures.md first: they may have the only \
              copies of some data. To use its data all the same, remove the file 'uptime' there",
             node.name_of(witness), shown(ago), shown(keep)

@@ -16,17 +16,20 @@ use cluster::{
 };
 use directory::{DataDirectory, KeptCluster, NewRun};
 use ringwork_cluster::cluster::metadata_manager::{self};
-use ringwork_cluster::cluster::{automation, record_keeping};
+use ringwork_cluster::cluster::{automation, record_keeping, stabilizing};
 use ringwork_cluster::context::automation::Automation;
 use ringwork_cluster::context::entity_hooks::GroupsStart;
 use ringwork_cluster::context::run_time_settings::{self, RunTimeSettings};
+use ringwork_cluster::context::stability::Times;
 use ringwork_cluster::context::{condition, losses, quarantine};
 use ringwork_net::cluster_clock::ClusterClock;
 use ringwork_platform::spawner::{Spawner, spawn};
 use ringwork_platform::time::Clock;
 use ringwork_store::refills::Refills;
 use ringwork_store::start_error::StartError;
-use services::{check_service_names, effects_by_name, own_setup, start_jobs, start_services};
+use services::{
+    check_service_names, effects_by_name, own_setup, start_jobs, start_services, tombstones_kept,
+};
 use shared_state::{CoreParts, build_core};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -47,8 +50,8 @@ impl NodeBuilder {
         let in_memory = self.services.iter().filter(|service| service.is_in_memory);
         let in_memory: Vec<_> = in_memory.map(|service| service.name).collect();
         let mut cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
-        let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
-        let mut opened = directory.open_store(&options, &cluster, self.accepts_loss, forgets_after)?;
+        let kept = tombstones_kept(&self.services);
+        let mut opened = directory.open_store(&options, &cluster, self.accepts_loss, kept.on_disk)?;
 
         if let Some(salvage) = salvage {
             opened.load(salvage, &mut cluster, &directory.identity, options.clock.wall_ms())?;
@@ -87,7 +90,9 @@ impl NodeBuilder {
         quarantine::answer(&core);
         losses::serve(&core);
 
-        let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
+        let uptime_file = directory.file("uptime");
+        Times::open(&core, kept, uptime_file.as_ref().is_some_and(|file| file.exists()))?;
+        let old_data = OldDataCheck::open(&core, uptime_file, kept.on_disk, last_run)?;
         let mut run_time_settings = self.settings;
         run_time_settings.extend(self.automation.into_iter().flat_map(|it| Automation::install(&core, it)));
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
@@ -139,6 +144,7 @@ impl NodeBuilder {
         }
         start_jobs(&core);
         condition::serve(&core);
+        stabilizing::start(&core);
         let node = Arc::downgrade(&core);
         spawner.on_control(move || drop(spawn(record_keeping::run(node))));
         if core.automation().is_some() {

@@ -343,6 +343,9 @@ impl NetworkHandler for Wiring {
                 self.tell_agent(AgentMessage::Datagram(from.node, incoming.body));
             }
             (families::PROGRESS, None) => self.old_data.hear(&self.node, from.node, &incoming.body),
+            (families::FORGOTTEN, None) => {
+                self.old_data.hear_forgotten(&self.node, from.node, &incoming.body)
+            }
             (families::GOSSIP, None) => self.tell_agent(AgentMessage::Gossip(from.node, incoming.body)),
             (families::METADATA, None) => {
                 let parts = self.parts.load();
@@ -363,7 +366,7 @@ impl NetworkHandler for Wiring {
     }
 
     fn connected(&self, node: NodeId, channel: Channel) {
-        self.old_data.tell(&self.node, node, channel);
+        self.old_data.greet(&self.node, node, channel);
         self.node.old_data.alone.store(false, Ordering::Relaxed);
         if channel == Channel::Control {
             self.tell_agent(AgentMessage::Connected(node));

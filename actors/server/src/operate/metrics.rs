@@ -81,6 +81,10 @@ fn add_cluster(state: &AppState, metrics: &mut Metrics) {
         );
     }
 
+    let help = "How much longer than configured tombstones are kept, because some node may have an older copy. By \
+        default it stays below two hours while all members are up.";
+    metrics.gauge("tombstones_held_seconds", help).set(state.core.modules.times.tombstones_held().as_secs());
+
     let help = "How far this machine's clock is ahead of the median of all members' clocks. It has no value until \
         that is known.";
     let offset = metrics.gauge("clock_offset_milliseconds", help);

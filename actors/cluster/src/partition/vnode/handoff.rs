@@ -9,9 +9,10 @@ use actix::{ActorContext, Handler};
 use bytes::Bytes;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::features::LATE_MESSAGES;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange, Write};
-use ringwork_core::module::vnode::{Item, Merged, Vnode};
+use ringwork_core::module::vnode::{Item, Merged, VisitItem, Vnode};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_platform::post::Posted;
 use ringwork_store::changed_keys::StoredMarks;
@@ -91,6 +92,19 @@ pub(crate) fn encode_item<I: Item>(item: &I) -> Option<Bytes> {
     ringwork_core::module::recovery::encoded(item).ok()
 }
 
+/// Whether a new owner understands [`Vnode::OWNER_ROWS`]. An earlier release would store them as items.
+pub(crate) fn moves_owner_rows(node: &NodeCore) -> bool {
+    let members = Vec::from_iter(node.ring.load().state().members().map(|(member, _)| member));
+    node.metadata.current().lacking(LATE_MESSAGES, &members).is_empty() && !planted(Mutant::LeaveLateRows)
+}
+
+type Fold<V> = fn(&Snapshot, &KeyRange, VisitItem<'_, <V as Vnode>::Item>) -> Result<(), <V as Vnode>::Error>;
+
+/// The fold that a transfer reads.
+pub(crate) fn fold_of<V: Vnode>(with_owner_rows: bool) -> Fold<V> {
+    if with_owner_rows { V::fold_for_new_owner } else { V::fold }
+}
+
 impl<V: Vnode> RunningVnode<V> {
     /// Marks the keys that a turn has changed, in the same batch as the changes themselves.
     pub(super) fn mark(&mut self, keys: impl IntoIterator<Item = Vec<u8>>, writes: &mut Vec<Write>) {
@@ -107,6 +121,14 @@ impl<V: Vnode> RunningVnode<V> {
                 self.service.node.generations.update(self.partition, |held| held.outbound = None);
             }
         }
+    }
+
+    /// The same for the rows that move with the partition although they are no items.
+    pub(super) fn mark_owner_rows(&mut self, writes: &mut Vec<Write>) {
+        let Some(prefix) = V::OWNER_ROWS else { return };
+        let added = writes.iter().filter(|write| write.value.is_some() && write.key.starts_with(prefix));
+        let keys = Vec::from_iter(added.map(|write| write.key.to_vec()));
+        self.mark(keys, writes);
     }
 
     fn handoff(&mut self, task: HandoffTask) {
@@ -178,6 +200,7 @@ impl<V: Vnode> RunningVnode<V> {
         let (dirty_keys, state) = self.dirty_keys.as_mut().zip(self.state.as_ref())?;
         let snapshot = state.host.snapshot();
 
+        let fold = fold_of::<V>(moves_owner_rows(&self.service.node));
         let mut fetched = Fetched::default();
         let mut bytes = 0;
         for (key, change) in dirty_keys.dirty.fetch(items_max) {
@@ -189,7 +212,7 @@ impl<V: Vnode> RunningVnode<V> {
             let range = KeyRange::only(&key);
             let mut found = None;
             let read = catch_unwind(AssertUnwindSafe(|| {
-                V::fold(&snapshot, &range, &mut |item| {
+                fold(&snapshot, &range, &mut |item| {
                     found = encode_item(&item);
                     Flow::Break(())
                 })

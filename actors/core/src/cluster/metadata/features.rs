@@ -52,6 +52,10 @@ pub(crate) mod later {
     pub const CLUSTER_RECORD: &str = "cluster-record";
     /// All values are written with their types, and the elements of entities can be migrated.
     pub const TYPED_VALUES: &str = "typed-values";
+    /// Members take part in the rounds that establish the stable time, and tombstones expire only by that.
+    pub const STABLE_TIME: &str = "stable-time";
+    /// Replicas of chat record the messages that arrive late, and readers ask for those.
+    pub const LATE_MESSAGES: &str = "late-messages";
 }
 
 /// The features that the target of a link needs if its source has them.
@@ -69,7 +73,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 11 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 13 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -82,7 +86,7 @@ pub fn own() -> BTreeSet<String> {
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
         .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
-        .chain(&[later::CLUSTER_RECORD, later::TYPED_VALUES])
+        .chain(&[later::CLUSTER_RECORD, later::TYPED_VALUES, later::STABLE_TIME, later::LATE_MESSAGES])
         .map(|name| (*name).to_owned())
         .collect()
 }

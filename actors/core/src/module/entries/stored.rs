@@ -136,8 +136,9 @@ impl<M: EntryModule> Stored<M> {
     }
 
     /// Whether it is about to be deleted everywhere.
-    pub(super) fn is_over(&self, now_ms: u64) -> bool {
-        self.due_ms().is_some_and(|due_ms| due_ms <= now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
+    pub(super) fn is_over(&self, stable_ms: u64) -> bool {
+        self.due_ms()
+            .is_some_and(|due_ms| due_ms <= stable_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
     }
 
     /// Classifies the merge of `other` into the stored `self`, whose result is `joined`.

@@ -5,6 +5,8 @@ use super::ItemFields;
 use super::fields::Fields;
 use super::fields::LAYOUTS_FIELD;
 use crate::clock::hybrid::HybridTime;
+use crate::knobs;
+use crate::module::horizon::Horizon;
 use crate::module::outbox::Job;
 use crate::module::recovery::{Finding, Goal, Verdict};
 use crate::module::vnode::{Item, Merged};
@@ -16,7 +18,7 @@ use std::time::Duration;
 /// How long after its end an item is kept, hidden: longer than clocks can differ, so that all replicas agree that it
 /// has ended before the first one deletes it.
 pub const ENDED_KEPT: Duration = Duration::from_secs(10 * 60);
-/// How long a removal is kept. A node that was away for longer has to be rebuilt.
+/// How long a removal is kept at least.
 pub const REMOVAL_KEPT: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 /// The only field of a record that is a job. Releases without jobs cannot read such a record, and refuse it.
@@ -166,19 +168,33 @@ impl<I: ItemFields> Record<I> {
     /// When it can be deleted; `None` while it is of use.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         let removed_ms = self.is_removed.then(|| self.removed_at.milliseconds());
+        let kept_ms = || knobs::removals_kept(REMOVAL_KEPT).as_millis() as u64;
         let ended_ms = match (removed_ms.or_else(|| self.job()?.done_ms()), self.expires_ms()) {
-            (Some(removed_ms), _) => removed_ms.saturating_add(REMOVAL_KEPT.as_millis() as u64),
+            (Some(removed_ms), _) => removed_ms.saturating_add(kept_ms()),
             (None, 0) => return None,
-            (None, expires_ms) => self.shortened_ms().map_or(expires_ms, |shortened_ms| {
-                shortened_ms.max(expires_ms).saturating_add(REMOVAL_KEPT.as_millis() as u64)
-            }),
+            (None, expires_ms) => self
+                .shortened_ms()
+                .map_or(expires_ms, |shortened_ms| shortened_ms.max(expires_ms).saturating_add(kept_ms())),
         };
         Some(ended_ms.saturating_add(ENDED_KEPT.as_millis() as u64))
     }
 
+    /// The time that [`Self::due_ms`] is compared with. A record that only expires hides no older version, so it need
+    /// not wait for the other replicas.
+    fn clock_ms(&self, horizon: Horizon) -> u64 {
+        let is_tombstone = self.is_removed || self.job().is_some() || self.shortened_ms().is_some();
+        if is_tombstone { horizon.stable_ms } else { horizon.confirmed_ms }
+    }
+
+    /// Whether it can be deleted now.
+    pub(crate) fn is_due(&self, horizon: Horizon) -> bool {
+        self.due_ms().is_some_and(|due_ms| due_ms <= self.clock_ms(horizon))
+    }
+
     /// Whether it is treated as if it were not there. That begins before it is deleted anywhere.
-    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
-        self.due_ms().is_some_and(|due_ms| due_ms <= now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
+    pub(crate) fn is_over(&self, horizon: Horizon) -> bool {
+        let margin_ms = ENDED_KEPT.as_millis() as u64 / 2;
+        self.due_ms().is_some_and(|due_ms| due_ms <= self.clock_ms(horizon).saturating_add(margin_ms))
     }
 
     /// The version after this one that has the content of `saved`, or is a removal.

@@ -7,7 +7,7 @@ use crate::module::keyspace::Snapshot;
 use crate::module::keyspace::items::{Items, ItemsError};
 use crate::module::question::{ItemRow, Question, Seen};
 use crate::module::store::{Direction, Flow, KeyRange};
-use crate::module::vnode::{After, Item, Outcome, Resolution};
+use crate::module::vnode::{After, Item, Outcome, Resolution, Turn};
 use crate::wire::Wire;
 use crate::wire::blob::Blob;
 use bytes::Bytes;
@@ -74,8 +74,10 @@ pub(super) fn list<M: ItemModule>(
     direction: Direction,
     most: u32,
     only_free: bool,
-    now_ms: u64,
+    turn: &Turn<'_, OfItems<M>>,
 ) -> Outcome<OfItems<M>> {
+    let now_ms = turn.now_ms();
+    let horizon = turn.horizon();
     let range = match (from, direction) {
         (Some(before), Direction::Descending) => {
             let all = range_of::<M::Item>(&key, None);
@@ -88,7 +90,7 @@ pub(super) fn list<M: ItemModule>(
         let mut records = Vec::new();
         let mut bytes = 0;
         Items::fold_in(snapshot, &range, direction, &mut |record: Record<M::Item>| {
-            let is_listed = if only_free { record.is_free(now_ms) } else { !record.is_over(now_ms) };
+            let is_listed = if only_free { record.is_free(now_ms) } else { !record.is_over(horizon) };
             if is_listed {
                 bytes += record.bytes_about();
                 records.push(record);

@@ -136,7 +136,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         }
 
         let known = self.known.get(key);
-        let stored = stored.filter(|stored| known.is_none() || !stored.is_over(self.now_ms));
+        let stored = stored.filter(|stored| known.is_none() || !stored.is_over(self.turn.horizon()));
         let joined = stored.into_iter().chain(known.cloned()).reduce(Item::join)?;
         if known != Some(&joined) {
             self.news.borrow_mut().insert(key.to_vec(), joined.clone());

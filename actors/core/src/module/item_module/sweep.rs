@@ -46,7 +46,8 @@ impl<M: ItemModule> OfItems<M> {
         sweep: Sweep,
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, ItemsError> {
-        let now_ms = self.now_ms;
+        let horizon = self.horizon;
+        let now_ms = horizon.confirmed_ms;
         let (after, next_ms) = match sweep {
             Sweep::Look if now_ms < self.due_ms => {
                 turn.later(EVERY, ItemsCommand::Sweep(Sweep::Look));
@@ -61,9 +62,7 @@ impl<M: ItemModule> OfItems<M> {
             Sweep::Delete { due, after, next_ms } => {
                 for key in due {
                     let stored = self.items.get(&key)?;
-                    if let Some(record) =
-                        stored.filter(|record| record.due_ms().is_some_and(|due| due <= now_ms))
-                    {
+                    if let Some(record) = stored.filter(|record| record.is_due(horizon)) {
                         self.items.forget(&record);
                     }
                 }
@@ -93,7 +92,7 @@ impl<M: ItemModule> OfItems<M> {
             >| {
                 visited += 1;
                 match record.due_ms() {
-                    Some(due_ms) if due_ms <= now_ms => due.push(record.key().into()),
+                    Some(_) if record.is_due(horizon) => due.push(record.key().into()),
                     Some(due_ms) => next_ms = next_ms.min(due_ms),
                     None => {}
                 }

@@ -184,7 +184,8 @@ impl Leader {
 
     /// Removes up to `most` runs whose time is over. Returns whether more may be due.
     pub(super) fn sweep_ended_runs(&mut self, most: usize) -> Result<bool, StoreError> {
-        let end = history::index_at(self.now_ms().saturating_sub(self.local.history_keep.as_millis() as u64));
+        let end =
+            history::index_at(self.confirmed_ms().saturating_sub(self.local.history_keep.as_millis() as u64));
         let Some(oldest) = self.history.oldest.clone().filter(|oldest| *oldest < end) else {
             return Ok(false);
         };

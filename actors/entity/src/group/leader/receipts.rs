@@ -138,7 +138,7 @@ impl Leader {
         let calls_kept = Duration::from_secs(knobs::bound("seconds of a receipt", CALLS_KEPT_SECONDS) as u64);
         self.receipts.sweep_at = now + SWEEP_EVERY.min(calls_kept);
 
-        let now_ms = self.now_ms();
+        let now_ms = self.confirmed_ms();
         let id_before = |kept_ms| HybridTime::at_ms(now_ms.saturating_sub(kept_ms)).0;
         let messages_end =
             if now >= self.receipts.since + MESSAGE_GRACE { id_before(MESSAGES_KEPT_MS) } else { 0 };

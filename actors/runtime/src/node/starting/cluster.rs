@@ -40,6 +40,7 @@ pub(super) async fn open_network(
     if let Some(certificates) = options.transport.certificates() {
         // The metadata manager lifts this when it knows that the cluster is not secured.
         certificates.distrust_plain(core.metadata.is_in_doubt());
+        certificates.set_confirmed_ms(core.horizon().confirmed_ms);
     }
 
     let network = Network::start(

@@ -9,6 +9,7 @@ use ringwork_cluster::context::entity_hooks::EntityBuilder;
 use ringwork_cluster::context::modules::HostedEffect;
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::context::run_time_settings::{self};
+use ringwork_cluster::context::stability::TombstonesKept;
 use ringwork_cluster::partition::hosted::Services;
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_platform::spawner::spawn;
@@ -40,6 +41,11 @@ pub(super) fn own_setup(
             modules: services.iter().map(|service| service.name.to_owned()).collect(),
             entities: entities.iter().flat_map(|builder| builder.names()).collect(),
         },
+        retention: services
+            .iter()
+            .flat_map(|service| &service.retention)
+            .map(|(setting, value)| ((*setting).to_owned(), *value))
+            .collect(),
         durable_modules: services
             .iter()
             .filter(|service| !service.is_in_memory)
@@ -48,6 +54,15 @@ pub(super) fn own_setup(
         dormant_modules: BTreeSet::new(),
         dropped_modules: Vec::new(),
         is_salvage: directory.file(salvage::FILE).is_some_and(|file| file.exists()),
+    }
+}
+
+pub(super) fn tombstones_kept(services: &[ServiceStart]) -> TombstonesKept {
+    let by_clock = services.iter().filter(|service| !service.forgets_by_stable_time);
+    TombstonesKept {
+        any: services.iter().filter_map(|service| service.keeps_deletions_for).min(),
+        on_disk: services.iter().filter_map(|service| service.forgets_after).min(),
+        by_clock: by_clock.filter_map(|service| service.forgets_after).min(),
     }
 }
 

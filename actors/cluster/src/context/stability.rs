@@ -1,0 +1,285 @@
+//! The confirmed and the stable time of this node, which vnodes read before they destroy data. Core has the rules for
+//! both. This module stores them in the node's keyspace, so they go back in time when the data does. The rounds that
+//! advance the stable time are in `crate::cluster::stabilizing`.
+
+use crate::context::node_core::NodeCore;
+use ringwork_core::cluster::membership::{Before, ClusterState, Status};
+use ringwork_core::ids::NodeId;
+use ringwork_core::internal::Horizon;
+use ringwork_core::internal::confirmed::ConfirmedClock;
+use ringwork_core::internal::copies::Step;
+use ringwork_core::internal::features::STABLE_TIME;
+use ringwork_core::internal::stability::{Stability, round_interval_ms};
+use ringwork_core::module::store::StoreError;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::wire::Wire;
+use ringwork_platform::locks::locked;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+const KEY: &str = "stability";
+/// How often the confirmed time is stored. After a crash it goes on from there, so this is well below a jump.
+const STORE_EVERY_MS: u64 = 15 * 60_000;
+/// The pace of rounds on a node whose modules keep their tombstones for ever.
+const DEFAULT_KEEP: Duration = Duration::from_secs(10 * 86_400);
+
+/// How long the modules of a node keep their tombstones. Each is the shortest time of its kind.
+#[derive(Clone, Copy, Default)]
+pub struct TombstonesKept {
+    /// By any module.
+    pub any: Option<Duration>,
+    /// By a module that stores its data.
+    pub on_disk: Option<Duration>,
+    /// By a hand-written module that expires them by its clock.
+    pub by_clock: Option<Duration>,
+}
+
+/// What a member tells the others first on each connection.
+#[derive(Serialize, Deserialize)]
+pub struct Forgotten {
+    confirmed_ms: u64,
+    forgotten_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Row {
+    stability: Stability,
+    confirmed_ms: Option<u64>,
+}
+
+impl Wire for Row {}
+
+struct State {
+    kept: TombstonesKept,
+    clock: ConfirmedClock,
+    row: Row,
+    stored: Option<Row>,
+}
+
+/// The comparisons of replicas that a round waits for.
+#[derive(Default)]
+pub(crate) struct Comparisons {
+    /// The time and the stamp of the round.
+    pub(crate) round: Option<(u64, u64)>,
+    /// Counts the rounds that have asked.
+    pub(crate) wanted: u64,
+    /// The last count for which each service has compared all its pairs.
+    pub(crate) done: BTreeMap<&'static str, u64>,
+}
+
+/// The times by which this node may destroy data.
+#[derive(Default)]
+pub struct Times {
+    confirmed_ms: AtomicU64,
+    stable_ms: AtomicU64,
+    earlier_run_ms: AtomicU64,
+    /// `None` until the node has opened its store.
+    state: Mutex<Option<State>>,
+    pub(crate) comparisons: Mutex<Comparisons>,
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The members that may have data. One that waits to join has none, and no say about the time.
+pub(crate) fn admitted(state: &ClusterState) -> impl Iterator<Item = NodeId> {
+    let is_waiting = |status| matches!(status, Status::Joining | Status::Down(Before::Joining));
+    state.members().filter(move |(_, member)| !is_waiting(member.status())).map(|(member, _)| member)
+}
+
+/// Why this node holds the stable time back, if it does.
+pub(crate) fn obstacle(node: &NodeCore) -> Option<&'static str> {
+    let view = node.ring.load();
+    let generations = &node.generations;
+    let is_moving = view.state().pending().next().is_some()
+        || !generations.with_inbound().is_empty()
+        || !generations.outbound().is_empty();
+
+    Some(match () {
+        () if !node.strays.marked().is_empty() || !generations.with_sealed().is_empty() => {
+            "it has hints to deliver"
+        }
+        () if is_moving => "partitions have yet to move",
+        () if !view.incomplete().is_empty() || node.has_damage() => "its partitions may still lack writes",
+        () if node.record().copies().step != Step::Done => "the number of copies is being raised",
+        () if view.state().was_ever_shared() && !node.repair.settings().compares() => {
+            "anti-entropy is switched off"
+        }
+        () => return None,
+    })
+}
+
+impl Times {
+    /// Reads what the last run has stored. `knows_uptime` is false for a new data directory, and if an operator has
+    /// removed the file `uptime` to use old data all the same.
+    pub fn open(node: &NodeCore, kept: TombstonesKept, knows_uptime: bool) -> Result<(), StoreError> {
+        let times = &node.modules.times;
+        times.earlier_run_ms.store(ringwork_store::last_commit_ms(&*node.store)?, Ordering::Relaxed);
+
+        let stored: Option<Row> = match node.read_link_row(KEY) {
+            // The damage of the node's keyspace makes it rebuild all partitions.
+            Err(StoreError::Damaged(_)) => None,
+            read => read?,
+        };
+        let cluster = node.ring.load().state().cluster();
+        let of_earlier_release = Stability { has_clock_expiry: knows_uptime, ..Stability::new(cluster) };
+        let mut row = stored.clone().unwrap_or(Row { stability: of_earlier_release, confirmed_ms: None });
+
+        // The last run may have kept its tombstones for longer.
+        row.stability.stabilize(row.stability.stable_ms, kept.on_disk.map(milliseconds));
+        row.stability.own_ms.take_if(|_| !knows_uptime);
+
+        let clock = ConfirmedClock::resume(row.confirmed_ms, milliseconds(node.clock.moment()));
+        *locked(&times.state) = Some(State { kept, clock, row, stored });
+        Self::advance(node);
+        Ok(())
+    }
+
+    /// Brings the confirmed time up to date. Called every second.
+    pub(crate) fn advance(node: &NodeCore) {
+        let view = node.ring.load_full();
+        let members = Vec::from_iter(admitted(view.state()));
+        let majority = node.cluster_clock.majority_time(&members, node.id);
+        let has_earlier_release = node.metadata.current().is_known_to_lack(STABLE_TIME, &members);
+
+        Self::change(node, |state| {
+            let was_waiting = state.clock.is_waiting();
+            state.row.confirmed_ms = state.clock.advance(majority, milliseconds(node.clock.moment()));
+            if state.clock.is_waiting() && !was_waiting {
+                tracing::warn!(
+                    "the clock is more than an hour ahead of the last confirmed time, as after a long downtime. In \
+                     case it is wrong, retention and expiry follow it only in an hour"
+                );
+            }
+
+            let stability = &mut state.row.stability;
+            stability.has_clock_expiry |= has_earlier_release;
+            let Some(confirmed_ms) = state.row.confirmed_ms else { return };
+            node.cluster_clock.set_floor(confirmed_ms);
+
+            if !members.contains(&node.id) || node.is_outside() {
+                stability.own_ms = None;
+            } else if stability.own_ms.is_none() && majority.is_some() {
+                stability.confirm(confirmed_ms);
+            }
+        });
+    }
+
+    /// Changes the state, publishes its times, and submits it to the store if that is due.
+    fn change<T>(node: &NodeCore, change: impl FnOnce(&mut State) -> T) -> Option<T> {
+        let times = &node.modules.times;
+        let mut state = locked(&times.state);
+        let state = state.as_mut()?;
+
+        let cluster = node.ring.load().state().cluster();
+        if state.row.stability.cluster != cluster {
+            state.row.stability = Stability::new(cluster);
+        }
+        let result = change(state);
+
+        let State { row, stored, .. } = state;
+        let is_due = stored.as_ref().is_none_or(|stored| {
+            let passed_ms = stored.confirmed_ms.unwrap_or(0).abs_diff(row.confirmed_ms.unwrap_or(0));
+            stored.stability != row.stability || passed_ms >= STORE_EVERY_MS
+        });
+        // It is submitted before the vnodes see the times, so it is on disk before anything that they forget.
+        if is_due && !node.is_stopping() {
+            match node.write_link_row(KEY, Some(row)) {
+                Ok(()) => *stored = Some(row.clone()),
+                Err(error) => tracing::warn!(%error, "cannot store the confirmed time"),
+            }
+        }
+
+        times.confirmed_ms.store(row.confirmed_ms.unwrap_or(0), Ordering::Relaxed);
+        times.stable_ms.store(row.stability.stable_ms, Ordering::Relaxed);
+        Some(result)
+    }
+
+    /// Notes that this node's data has all deletions before this time. Returns whether that is on its way to the disk.
+    pub(crate) fn confirm(node: &NodeCore, time_ms: u64) -> bool {
+        Self::change(node, |state| state.row.stability.confirm(time_ms));
+        let is_stored = |state: &mut State| {
+            state.stored.as_ref().is_some_and(|stored| stored.stability.own_ms >= Some(time_ms))
+        };
+        Self::change(node, is_stored) == Some(true)
+    }
+
+    /// Takes the result of a round.
+    pub(crate) fn stabilize(node: &NodeCore, stable_ms: u64) {
+        Self::change(node, |state| {
+            state.row.stability.stabilize(stable_ms, state.kept.on_disk.map(milliseconds));
+            state.row.stability.has_clock_expiry = false;
+        });
+    }
+
+    /// What to tell another member.
+    pub fn forgotten(node: &NodeCore) -> Option<Forgotten> {
+        Self::change(node, |state| Forgotten {
+            confirmed_ms: state.row.confirmed_ms.unwrap_or(0),
+            forgotten_ms: state.row.stability.forgotten_ms,
+        })
+    }
+
+    /// Takes in what another member has told. If this node's data is older than the tombstones there, the error has
+    /// its age.
+    pub fn hear(node: &NodeCore, theirs: &Forgotten) -> Result<(), Duration> {
+        let heard = Self::change(node, |state| {
+            state.clock.hear(theirs.confirmed_ms, milliseconds(node.clock.moment()));
+            state.row.stability.hear(theirs.forgotten_ms)
+        });
+        heard
+            .unwrap_or(Ok(()))
+            .map_err(|own_ms| Duration::from_millis(theirs.confirmed_ms.saturating_sub(own_ms)))
+    }
+
+    /// The shortest time after which a member may expire tombstones by its clock, without waiting for this node.
+    pub fn kept_by_clock(&self) -> Option<Duration> {
+        let state = locked(&self.state);
+        let State { kept, row, .. } = state.as_ref()?;
+        if row.stability.has_clock_expiry { kept.on_disk } else { kept.by_clock }
+    }
+
+    /// How long ago the last round began, and the usual time between two rounds.
+    pub(crate) fn age_and_interval(&self) -> (Duration, Duration) {
+        let state = locked(&self.state);
+        let keep = state.as_ref().and_then(|state| state.kept.any).unwrap_or(DEFAULT_KEEP);
+        let age_ms =
+            state.as_ref().and_then(|state| Some(state.row.stability.age_ms(state.row.confirmed_ms?)));
+        (
+            Duration::from_millis(age_ms.unwrap_or(0)),
+            Duration::from_millis(round_interval_ms(milliseconds(keep))),
+        )
+    }
+
+    /// How much longer than their modules ask for tombstones are kept at present.
+    pub fn tombstones_held(&self) -> Duration {
+        self.age_and_interval().0
+    }
+
+    /// The time of the last commit before this start.
+    pub(crate) fn earlier_run_ms(&self) -> u64 {
+        self.earlier_run_ms.load(Ordering::Relaxed)
+    }
+}
+
+impl NodeCore {
+    /// The times by which this node may destroy data. They are up to a second old.
+    #[doc(hidden)]
+    pub fn horizon(&self) -> Horizon {
+        if planted(Mutant::ExpireByOwnClock) {
+            return Horizon::at(self.clock.wall_ms());
+        }
+
+        let times = &self.modules.times;
+        let confirmed_ms = times.confirmed_ms.load(Ordering::Relaxed);
+        let stable_ms = times.stable_ms.load(Ordering::Relaxed);
+        Horizon {
+            confirmed_ms,
+            stable_ms: if planted(Mutant::ReapByClock) { confirmed_ms } else { stable_ms },
+        }
+    }
+}
