@@ -379,6 +379,9 @@ async fn get(
         } else {
             messages.iter().try_for_each(|message| write_line(output, &message_line(message)))?;
         }
+        if let Some(warning) = gap_warning(&page).filter(|_| !arguments.node.json) {
+            let _ = writeln!(errors, "{warning}");
+        }
         degraded |= page.get("degraded").and_then(Value::as_bool) == Some(true);
         let next = page.get("next").and_then(Value::as_str);
         if arguments.all && next.is_some() {
@@ -419,6 +422,12 @@ fn hint(onward: &str, page: &Value, errors: &mut dyn Write) {
     } else {
         Ok(())
     };
+}
+
+/// What to say about a page or an event that tells of deleted messages.
+fn gap_warning(page: &Value) -> Option<String> {
+    let id = printable(page["deleted_through"].as_str()?);
+    Some(format!("warning: the messages through {id} were deleted, so some may be missing here"))
 }
 
 /// Quotes untrusted text so that it can be pasted into a shell as one word.

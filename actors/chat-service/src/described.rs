@@ -19,6 +19,9 @@ struct Page {
     /// Where to read later for new messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     resume: Option<String>,
+    /// Messages up to this id were deleted, and the reader may not have seen them all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_through: Option<String>,
     /// Too few replicas were asked, so messages may be missing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     degraded: bool,
@@ -34,6 +37,9 @@ struct Message {
     from: Option<String>,
     #[schemars(extend("format" = "date-time"))]
     sent_at: String,
+    /// It has arrived after the reader had passed its id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    late: bool,
 }
 
 fn with_quorums(operation: Operation<'_>) -> Operation<'_> {
@@ -72,8 +78,8 @@ ringwork_server::declare!(Described(|api| {
         .needs("through", id(), "The id of the last message to delete")
         .answers_with(204, None);
     api.route("GET /chat/users/{user}/stream", "Follows the messages, as server-sent events")
-        .query("after", id(), "The id after which the stream starts")
-        .header("Last-Event-ID", id(), "The same")
+        .query("after", id(), "The id after which the stream starts, or resume of a page")
+        .header("Last-Event-ID", id(), "The last id of an earlier stream")
         .answers_with_events();
     api.route("GET /chat/users", "Lists the users that have messages")
         .query("prefix", text(0, USER_BYTES_MAX), "Only names that begin with it")

@@ -3,6 +3,7 @@
 
 pub(super) mod batch;
 mod keyed;
+pub(super) mod polling;
 pub(super) mod visitors;
 pub(super) mod written;
 
@@ -12,6 +13,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_chat::internal::{Reader, Wanted};
 use ringwork_chat::limits::{PAGE_MESSAGES_DEFAULT, PAGE_MESSAGES_MAX};
 use ringwork_chat::{
     Chat, ChatCommand, ChatItem, ChatReply, Content, Cursor, IdempotencyKey, MessageId, PageQuery, PageReply,
@@ -30,7 +32,7 @@ use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::time::Duration;
-use written::{Calendar, WRITTEN_BYTES, push_message, push_sent, push_text};
+use written::{Calendar, WRITTEN_BYTES, mark_late, push_message, push_sent, push_text};
 
 /// The maximum attempts to generate an id above the user's delete mark. A mark is at most five minutes ahead and is
 /// read before the retry, so the second attempt normally succeeds.
@@ -156,6 +158,15 @@ async fn send_one(
     }
 }
 
+/// The id for a new message, which has to follow `end` if that is given.
+#[inline]
+fn new_id(state: &AppState, end: Option<MessageId>) -> MessageId {
+    match end {
+        None => MessageId::from_stamp(state.core.stamp_above(HybridTime::default())),
+        Some(end) => MessageId::above(end, state.core.clock.wall_ms(), |time| state.core.stamp_above(time)),
+    }
+}
+
 /// Without a key: the node mints the id, and the finished message goes to all replicas at once.
 async fn send_minted(
     state: &AppState,
@@ -163,9 +174,9 @@ async fn send_minted(
     content: Content,
     bounds: Bounds,
 ) -> Result<Stored, Problem> {
-    let mut above = HybridTime::default();
+    let mut mark = None;
     for _ in 0..MINT_ATTEMPTS_MAX {
-        let id = MessageId::from_stamp(state.core.stamp_above(above));
+        let id = new_id(state, mark);
         let item = ChatItem::Message { user: user.to_owned(), id, content: content.clone() };
         let written = merge(state, user, item, bounds).await?;
         if written.declined != Some(Merged::Absorbed) {
@@ -173,7 +184,7 @@ async fn send_minted(
         }
         // A delete mark lies above the id: mint above the mark.
         let page = Box::pin(read_page(state, newest(user, None, 1), bounds)).await?.page;
-        above = page.mark.map_or(above, |mark| mark.hybrid_time());
+        mark = mark.max(page.mark);
     }
     let detail = "the user's log was repeatedly deleted up to a time in the future; nothing was written";
     Err(Problem::conflict("deleted", detail))
@@ -359,25 +370,54 @@ async fn page_forward(
     limit: u16,
     bounds: Bounds,
 ) -> Result<HttpResponse, Problem> {
-    let position = match after {
-        None => Position::start(),
-        Some(PageBound::Id(id)) => Position::after(id),
-        Some(PageBound::Cursor(Cursor::Forward(position))) => position,
+    let reader = match after {
+        None => Reader::at_start(),
+        Some(PageBound::Id(id)) => Reader::beginning_at(Position::after(id)),
+        Some(PageBound::Cursor(Cursor::Forward(position))) => Reader::resumed(position),
         Some(PageBound::Cursor(Cursor::Backward { .. })) => {
             let detail = "this cursor pages backward: give it as 'before'";
             return Err(Problem::bad_request("bad-position", detail));
         }
     };
     let now_ms = state.core.clock.wall_ms();
-    let query = PageQuery { before, ..position.query(user, limit) };
-    let Page { page, degraded } = read_page(state, query, bounds).await?;
-    // A reader who goes on after a degraded page would never get what that lacks.
-    let unmoved = degraded.then(|| Cursor::Forward(position.clone()).to_string());
+    if let Some(before) = before {
+        return Box::pin(page_between(state, user, reader.position(), before, limit, bounds)).await;
+    }
+
+    let wanted = Wanted::at(now_ms, limit, polling::is_recorded(state));
+    let (poll, degraded) = polling::poll(state, user, reader, wanted, bounds).await?;
+    let polled = poll.finish(|_| true);
+
+    let cursor = Cursor::Forward(polled.reader.into_position()).to_string();
+    let shown = Shown {
+        items: &polled.items,
+        late_count: polled.late_count,
+        next: polled.more.then(|| cursor.clone()),
+        resume: Some(polled.resume.map_or(cursor, |position| Cursor::Forward(position).to_string())),
+        deleted_through: polled.deleted_through,
+        degraded,
+    };
+    show(state, user, shown)
+}
+
+/// A page of a range. Nobody resumes from it, so it has no late messages.
+async fn page_between(
+    state: &AppState,
+    user: &str,
+    position: &Position,
+    before: MessageId,
+    limit: u16,
+    bounds: Bounds,
+) -> Result<HttpResponse, Problem> {
+    // No message has an id from the last millisecond, where replicas would take `before` for a reader's horizon.
+    let before = Some(before.min(MessageId::at_ms(u64::MAX)));
+    let now_ms = state.core.clock.wall_ms();
+    let Page { page, degraded } =
+        read_page(state, PageQuery { before, ..position.query(user, limit) }, bounds).await?;
+
     let step = position.advance(page, limit, now_ms);
-    let cursor = Cursor::Forward(step.position).to_string();
-    let next = step.more.then(|| cursor.clone());
-    let resume = before.is_none().then_some(unmoved.unwrap_or(cursor));
-    show(state, user, &step.items, next, resume, degraded)
+    let next = step.more.then(|| Cursor::Forward(step.position).to_string());
+    show(state, user, Shown { items: &step.items, next, degraded, ..Shown::default() })
 }
 
 async fn page_backward(
@@ -398,17 +438,23 @@ async fn page_backward(
     };
     let Page { page, degraded } = read_page(state, query, bounds).await?;
     let next = page.next_before().map(|before| Cursor::Backward { before }.to_string());
-    show(state, user, &page.items, next, None, degraded)
+    show(state, user, Shown { items: &page.items, next, degraded, ..Shown::default() })
 }
 
-fn show(
-    state: &AppState,
-    user: &str,
-    items: &[SharedItem],
+/// The content of a page.
+#[derive(Default)]
+struct Shown<'a> {
+    items: &'a [SharedItem],
+    /// How many of the first items are late.
+    late_count: usize,
     next: Option<String>,
     resume: Option<String>,
+    deleted_through: Option<MessageId>,
     degraded: bool,
-) -> Result<HttpResponse, Problem> {
+}
+
+fn show(state: &AppState, user: &str, shown: Shown<'_>) -> Result<HttpResponse, Problem> {
+    let Shown { items, late_count, next, resume, deleted_through, degraded } = shown;
     let texts: usize = items.iter().map(|item| WRITTEN_BYTES + item.text_bytes()).sum();
     let cursors: usize = [&next, &resume].into_iter().flatten().map(String::len).sum();
     let mut page = Vec::with_capacity(WRITTEN_BYTES + user.len() + texts + cursors);
@@ -416,8 +462,11 @@ fn show(
     push_text(&mut page, user);
     page.extend_from_slice(b",\"messages\":[");
     let mut calendar = Calendar::new();
-    for item in items {
+    for (number, item) in items.iter().enumerate() {
         if push_message(&mut page, item, &mut calendar) {
+            if number < late_count {
+                mark_late(&mut page);
+            }
             page.push(b',');
         }
     }
@@ -431,6 +480,10 @@ fn show(
             Some(cursor) => push_text(&mut page, cursor),
             None => page.extend_from_slice(b"null"),
         }
+    }
+    if let Some(id) = deleted_through {
+        page.extend_from_slice(b",\"deleted_through\":");
+        push_text(&mut page, &id.to_string());
     }
     if degraded {
         page.extend_from_slice(b",\"degraded\":true");
@@ -503,16 +556,24 @@ async fn aliased(
     }
 }
 
-/// Where a stream begins: after this id.
-pub(super) fn stream_start(request: &HttpRequest) -> Result<Option<MessageId>, Problem> {
+/// The reader of a stream; `None` if the request names no start.
+pub(super) fn stream_start(state: &AppState, request: &HttpRequest) -> Result<Option<Reader>, Problem> {
     let query = Query::parse(request, &["after"])?;
     query.quorum(Duration::from_secs(1))?;
     let resumed = input::header(request, "last-event-id")?.filter(|text| !text.is_empty());
     let Some(text) = resumed.or(query.get("after")) else { return Ok(None) };
-    text.parse().map(Some).map_err(|error| {
-        let detail = format!("the start of a stream must be a message id: {error}");
-        Problem::bad_request("bad-position", detail)
-    })
+
+    Ok(Some(match (text.parse::<MessageId>(), text.parse()) {
+        (Ok(id), _) if resumed.is_some() => Reader::resumed_after(id, state.core.copies()),
+        (Ok(id), _) => Reader::beginning_at(Position::at(id)),
+        (Err(_), Ok(Cursor::Forward(position))) => Reader::resumed(position),
+        (Err(error), _) => {
+            let detail = format!(
+                "the start of a stream must be a message id, the last 'id:' of a stream, or 'resume' of a page: {error}"
+            );
+            return Err(Problem::bad_request("bad-position", detail));
+        }
+    }))
 }
 
 /// Subscribes to a user's live feed.

@@ -31,7 +31,7 @@ section! {
 
 section! {
     /// How long messages are kept. Both limits apply, whichever is reached first. Use the same values on all
-    /// nodes, or one node drops messages that others still return.
+    /// nodes. While they differ, the value that keeps most holds for the whole cluster.
     RetentionSettings at "chat.retention" {
         /// Messages older than this are eventually dropped. `forever` disables the limit. Use values below an
         /// hour only for tests, because clocks differ and nodes may be down for a while.

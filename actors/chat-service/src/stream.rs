@@ -1,24 +1,26 @@
-//! `stream`: sends a user's messages as server-sent events, each once. It reads them from the replicas. The live feed
-//! of the local vnodes says when there is more, and `order` says what to send.
+//! `stream`: sends a user's messages as server-sent events. A stream is a reader that polls the replicas. The live feed
+//! of the local vnodes says when there is more, and `order` says how long a message waits.
 
 mod order;
 
+use super::messages::polling::{is_recorded, poll};
 use super::messages::visitors::reader_of;
-use super::messages::written::{Calendar, push_message};
-use super::messages::{Bounds, Page, chat, read_page, stream_start, watch_user};
+use super::messages::written::{Calendar, mark_late, push_message};
+use super::messages::{Bounds, chat, stream_start, watch_user};
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::{StreamExt, stream};
 use order::{Now, Order};
-use ringwork_chat::limits::PAGE_MESSAGES_DEFAULT;
-use ringwork_chat::{Chat, MessageId, PageQuery, SharedItem};
+use ringwork_chat::internal::{Polled, Reader, Wanted};
+use ringwork_chat::limits::{CURSOR_LOOK_BACK_MS, PAGE_MESSAGES_DEFAULT};
+use ringwork_chat::{Chat, Cursor, MessageId, Position};
 use ringwork_cluster::partition::watch::{Watch, WatchEvent};
 use ringwork_core::routing::quorum::QuorumOptions;
 use ringwork_http::front::AppState;
 use ringwork_http::front::event_stream::{Event, put_off_one_more, respond};
-use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The polling interval on a node that has no replica of the user. The live feed covers only local vnodes.
+/// The polling interval on a node that has no replica of the user, and while reads are degraded. The live feed covers
+/// only local vnodes.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// The same on a node with a replica, for messages that this replica has missed.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -32,10 +34,12 @@ struct Stream {
     user: String,
     watch: Watch<Chat>,
     order: Order,
-    /// The id after which the next page begins; `None` between two reads.
-    reading: Option<MessageId>,
-    /// Each with the position after it.
-    ready: VecDeque<(SharedItem, MessageId)>,
+    reader: Reader,
+    /// The last `id:` that the client has.
+    resumes_at: String,
+    /// Whether more can be read at once.
+    has_more: bool,
+    is_degraded: bool,
     failures: u32,
 }
 
@@ -44,8 +48,8 @@ fn now(state: &AppState) -> Now {
 }
 
 pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
-    let begun = reader_of(&request).and_then(|user| Ok((user, stream_start(&request)?)));
-    let (user, after) = match begun {
+    let begun = reader_of(&request).and_then(|user| Ok((user, stream_start(&state, &request)?)));
+    let (user, reader) = match begun {
         Ok(begun) => begun,
         Err(problem) => return problem.response(),
     };
@@ -54,34 +58,56 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
     };
 
     // A client that loses the connection before the first message resumes here.
-    let order = Order::new(after, now(&state));
-    let start = order.position();
-    let following =
-        Stream { state, user, watch, order, reading: Some(start), ready: VecDeque::new(), failures: 0 };
+    let now = now(&state);
+    let reader = reader.unwrap_or_else(|| Reader::since(now.wall_ms.saturating_sub(CURSOR_LOOK_BACK_MS)));
+    let start = reader.position().passed().unwrap_or(MessageId::SMALLEST);
+    let resumes_at = reader.start_id().map_or_else(|| cursor(reader.position()), |id| id.to_string());
+    let first = Event::default().id(&resumes_at);
+
+    let order = Order::new(start, now);
+    let following = Stream {
+        state,
+        user,
+        watch,
+        order,
+        reader,
+        resumes_at,
+        has_more: true,
+        is_degraded: false,
+        failures: 0,
+    };
     let events =
-        stream::unfold(following, async |mut following| Some((following.next_event().await?, following)));
-    respond(&request, stream::iter([Event::default().id(start)]).chain(events))
+        stream::unfold(following, async |mut following| Some((following.next_piece().await?, following)));
+    respond(&request, stream::iter([first]).chain(events))
 }
 
-fn event(item: &SharedItem, position: MessageId) -> Event {
-    let mut json = Vec::new();
-    push_message(&mut json, item, &mut Calendar::new());
-
-    // Resuming from the id of a late message would repeat those after it.
-    let event = Event::default().id(item.id()).json(&json);
-    if position == item.id() { event } else { event.and().id(position) }
+fn cursor(position: &Position) -> String {
+    Cursor::Forward(position.clone()).to_string()
 }
 
 impl Stream {
-    /// `None` at the end.
-    async fn next_event(&mut self) -> Option<Event> {
+    /// The events of the next read that has any; `None` at the end.
+    async fn next_piece(&mut self) -> Option<Event> {
         loop {
-            if let Some((item, position)) = self.ready.pop_front() {
-                return Some(event(&item, position));
+            if !self.has_more {
+                self.listen().await;
+                // What degraded reads have covered is read again when they have ended.
+                if !self.is_degraded {
+                    self.reader.rewind();
+                }
             }
-            match self.reading {
-                Some(after) => self.read_on(after).await?,
-                None => self.listen().await,
+
+            let Some(polled) = self.read().await else {
+                self.failures += 1;
+                if self.failures > READ_FAILURES_MAX {
+                    return None;
+                }
+                tokio::time::sleep(READ_PAUSE).await;
+                continue;
+            };
+            self.failures = 0;
+            if let Some(piece) = self.events_of(polled) {
+                return Some(piece);
             }
         }
     }
@@ -89,43 +115,84 @@ impl Stream {
     /// Follows the live feed until it is time to read.
     async fn listen(&mut self) {
         let is_replica = chat(&self.state).is_ok_and(|chat| chat.is_replica(self.user.as_bytes()));
-        let idle = if is_replica { REPLICA_POLL_INTERVAL } else { FOLLOW_INTERVAL };
+        let idle =
+            if is_replica && !self.reader.has_to_rewind() { REPLICA_POLL_INTERVAL } else { FOLLOW_INTERVAL };
         loop {
             let begun = now(&self.state);
             let left = self.order.next_read_at(idle, begun).saturating_sub(begun.moment);
             if left.is_zero() {
-                self.reading = Some(self.order.begin_read(begun));
                 return;
             }
 
             match tokio::time::timeout(left, self.watch.next()).await {
-                Ok(WatchEvent::Item(item)) => self.order.hear(item.into(), now(&self.state)),
-                Ok(WatchEvent::Lagged) => self.order.check_from(self.order.position()),
+                Ok(WatchEvent::Item(item)) => self.order.hear(&item, now(&self.state)),
+                Ok(WatchEvent::Lagged) => self.order.follow_up(),
                 Err(_) => {}
             }
         }
     }
 
-    async fn read_on(&mut self, after: MessageId) -> Option<()> {
-        let query = PageQuery {
-            user: self.user.clone(),
-            after: Some(after),
-            before: None,
-            limit: PAGE_MESSAGES_DEFAULT,
-            backward: false,
-        };
-        let bounds = Bounds::new(&self.state, (QuorumOptions::default(), self.state.request_timeout));
-        let Ok(Page { page, degraded }) = read_page(&self.state, query, bounds).await else {
-            self.failures += 1;
-            tokio::time::sleep(READ_PAUSE).await;
-            return (self.failures <= READ_FAILURES_MAX).then_some(());
-        };
+    /// `None` if the read has failed.
+    async fn read(&mut self) -> Option<Polled> {
+        let begun = now(&self.state);
+        let due_before_ms = self.order.begin_read(begun);
+        let mut wanted = Wanted::at(begun.wall_ms, PAGE_MESSAGES_DEFAULT, is_recorded(&self.state));
+        if wanted.is_recorded {
+            // The replicas record what still arrives below the sent messages, so the position need not list these.
+            wanted.horizon_ms = due_before_ms;
+        }
 
-        self.failures = 0;
-        self.order.note_read(after, degraded);
-        let (through, send) = (page.next_after(), |item, position| self.ready.push_back((item, position)));
-        let goes_on = self.order.take_page(page.items, through, now(&self.state), send);
-        self.reading = through.filter(|_| goes_on);
-        Some(())
+        self.has_more = true;
+        let bounds = Bounds::new(&self.state, (QuorumOptions::default(), self.state.request_timeout));
+        let (poll, is_degraded) =
+            poll(&self.state, &self.user, self.reader.clone(), wanted, bounds).await.ok()?;
+
+        let ended = now(&self.state);
+        poll.page_items().iter().for_each(|item| self.order.hear(item, ended));
+        let polled = poll.finish(|item| self.order.is_due(item.id(), ended));
+        self.order.end_read();
+
+        self.has_more = polled.more;
+        self.is_degraded = is_degraded;
+        Some(polled)
+    }
+
+    /// The blocks for a read. They are sent in one piece, so that the position comes with its messages.
+    fn events_of(&mut self, polled: Polled) -> Option<Event> {
+        let mut piece: Option<Event> = None;
+        let next_block = |piece: &mut Option<Event>| piece.take().map_or_else(Event::default, Event::and);
+
+        if let Some(id) = polled.deleted_through {
+            let json = format!(r#"{{"deleted_through":"{id}"}}"#);
+            piece = Some(Event::default().kind("gap").json(json.as_bytes()));
+        }
+
+        let now = now(&self.state);
+        let mut calendar = Calendar::new();
+        for (number, item) in polled.items.iter().enumerate() {
+            let mut json = Vec::new();
+            if !self.order.note_shown(item) || !push_message(&mut json, item, &mut calendar) {
+                continue;
+            }
+            if number < polled.late_count {
+                mark_late(&mut json);
+            }
+            piece = Some(next_block(&mut piece).id(item.id()).json(&json));
+            self.resumes_at = item.id().to_string();
+        }
+
+        // Members of earlier releases accept only ids.
+        let position = match polled.plain_position {
+            _ if !is_recorded(&self.state) => self.order.largest_shown(now).to_string(),
+            Some(id) => id.to_string(),
+            None => cursor(polled.reader.position()),
+        };
+        if position != self.resumes_at {
+            piece = Some(next_block(&mut piece).id(&position));
+            self.resumes_at = position;
+        }
+
+        self.reader = polled.reader;
+        piece
     }
 }

@@ -7,6 +7,8 @@
 use crate::digest::{self, PageDigest};
 use crate::id::MessageId;
 use crate::item::{ChatItem, Content};
+use crate::late::carrier::{LastArrival, Notes, Question};
+use crate::late::rows::{self as late_rows, Lateness};
 use crate::layout::{self, LoadedKey};
 use crate::limits::{ChatInputError, HEADS_MAX, KEY_BYTES_MAX, PAGE_MESSAGES_INLINE, REMOVED_ROWS_MAX};
 use crate::page::{self, PageBounds, PageQuery, PageReply};
@@ -15,7 +17,6 @@ use crate::reservations::{self, Reservations};
 use crate::sweep::ScanPosition;
 use crate::users::UserList;
 use crate::{fold, limits};
-use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::CHAT_DIGESTS;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::cache::CacheMap;
@@ -218,6 +219,7 @@ pub struct Chat {
     /// Pages of recently read logs.
     pub(crate) recent: Recent,
     pub(crate) reservations: Reservations,
+    pub(crate) late: Lateness,
     /// No second scan or clean-up starts before these times. They are times instead of flags, so that one that was lost
     /// does not block all later ones.
     pub(crate) scanning_until_ms: u64,
@@ -307,6 +309,7 @@ impl Chat {
         if result.is_err() {
             self.forget_heads();
             self.recent.clear();
+            self.late.forget_rows();
         }
         result
     }
@@ -333,14 +336,18 @@ impl Chat {
             }
             LoadedKey::Unreadable => return Err(ChatError::KeyUnreadable { user }),
             LoadedKey::Found(_) | LoadedKey::Missing => {
-                let above = head.mark.max(head.tail).map_or(HybridTime::default(), |id| id.hybrid_time());
-                // Below the end of the log, the message could be deleted by a reader who has not seen it.
-                let proposed = proposed.filter(|id| Some(*id) > head.mark.max(head.tail));
+                // Below the end of the log, the message could be deleted by a reader who has not seen it. But the clock
+                // of a client does not say where the log ends.
+                let end = head.mark.max(head.tail.filter(|tail| !tail.is_client_minted()));
+                let proposed = proposed.filter(|id| Some(*id) > end);
                 if proposed.is_none() && is_exact && !planted(Mutant::RenumberLateSend) {
                     return self.last_page(user).map(ChatReply::Page);
                 }
 
-                let id = proposed.unwrap_or_else(|| MessageId::from_stamp(turn.stamp_above(above)));
+                let id = proposed.unwrap_or_else(|| {
+                    let end = end.unwrap_or(MessageId::SMALLEST);
+                    MessageId::above(end, turn.now_ms(), |time| turn.stamp_above(time))
+                });
                 if let Some(mark) = head.mark.filter(|mark| *mark >= id) {
                     return Err(ChatError::BelowMark { user, mark });
                 }
@@ -422,33 +429,57 @@ impl Chat {
                 id.0[19] &= !EXACT;
                 self.send_keyed(user, key, content, Some(id), is_exact, turn).map(Outcome::Reply)
             }
-            ChatCommand::Page(query) if query.limit <= PAGE_MESSAGES_INLINE => {
-                self.page(&query).map(|page| Outcome::Reply(ChatReply::Page(page)))
+            ChatCommand::Page(mut query) => {
+                let last = self.promise_for(&mut query)?;
+                if query.limit <= PAGE_MESSAGES_INLINE {
+                    return self.page(&query).map(|page| Outcome::Reply(page_reply(page, last)));
+                }
+                Ok(Outcome::Offload(Box::new(move |snapshot| {
+                    Ok(After::Reply(page_reply(
+                        page::read_page(snapshot, &query, PageBounds::default())?,
+                        last,
+                    )))
+                })))
             }
-            ChatCommand::Page(query) => Ok(Outcome::Offload(Box::new(move |snapshot| {
-                let reply = page::read_page(snapshot, &query, PageBounds::default())?;
-                Ok(After::Reply(ChatReply::Page(reply)))
-            }))),
-            ChatCommand::Digest(query) if query.limit <= PAGE_MESSAGES_INLINE => {
-                self.digest(&query).map(|digest| Outcome::Reply(ChatReply::Digest(digest)))
+            ChatCommand::Digest(mut query) => {
+                let last = self.promise_for(&mut query)?;
+                if query.limit <= PAGE_MESSAGES_INLINE {
+                    return self
+                        .digest(&query)
+                        .map(|digest| Outcome::Reply(ChatReply::Digest(digest.with_note(last))));
+                }
+                Ok(Outcome::Offload(Box::new(move |snapshot| {
+                    let page = page::read_page(snapshot, &query, PageBounds::default())?;
+                    Ok(After::Reply(ChatReply::Digest(PageDigest::of_page(&page).with_note(last))))
+                })))
             }
-            ChatCommand::Digest(query) => Ok(Outcome::Offload(Box::new(move |snapshot| {
-                let page = page::read_page(snapshot, &query, PageBounds::default())?;
-                Ok(After::Reply(ChatReply::Digest(PageDigest::of_page(&page))))
-            }))),
-            ChatCommand::Aliased { user, id } => self.look_up(&user, id, turn.now_ms()).map(Outcome::Reply),
+            ChatCommand::Aliased { user, id } => match Question::of(&user) {
+                Some(question) => Ok(Outcome::Offload(Box::new(move |snapshot| {
+                    Ok(After::Reply(late_rows::answer(snapshot, question)?.into_reply()?))
+                }))),
+                None => self.look_up(&user, id, turn.now_ms()).map(Outcome::Reply),
+            },
             ChatCommand::Sweep => self.sweep(turn),
             ChatCommand::ClearLeftovers => self.clear_leftovers(turn),
-            ChatCommand::Scan(position) => Ok(self.scan(position, turn.place())),
+            ChatCommand::Scan(position) => Ok(self.scan(position, turn)),
             ChatCommand::Expire { marks, next } => self.expire(marks, next, turn),
         }
     }
+}
+
+#[inline]
+fn page_reply(mut page: PageReply, last: Option<LastArrival>) -> ChatReply {
+    if let Some(last) = last {
+        Notes { last_arrivals: vec![last], first_lacking: None }.append_to(&mut page);
+    }
+    ChatReply::Page(page)
 }
 
 impl Vnode for Chat {
     const SERVICE: &'static str = "chat";
     /// A message never replaces another one.
     const REFUSES_OLD_WRITES: bool = false;
+    const OWNER_ROWS: Option<&'static [u8]> = Some(layout::LATE);
     type Config = ChatConfig;
     type Command = ChatCommand;
     type Reply = ChatReply;
@@ -456,10 +487,11 @@ impl Vnode for Chat {
     type Question = UserList;
     type Error = ChatError;
 
-    fn init(_: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
+    fn init(partition: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
         let config = config.clone();
         let (heads, recent) = (store.cache_share().new_map(), Recent::within(store.cache_share()));
         Ok(Self {
+            late: Lateness::open(partition, &store)?,
             store,
             config,
             heads,
@@ -491,6 +523,23 @@ impl Vnode for Chat {
         Ok(fold::fold(snapshot, range, visit)?)
     }
 
+    fn fold_for_new_owner(
+        snapshot: &Snapshot,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(ChatItem) -> Flow,
+    ) -> Result<(), ChatError> {
+        // The late rows sort before those of all users.
+        if late_rows::fold(snapshot, range, visit)?.is_continue() {
+            fold::fold(snapshot, range, visit)?;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn note_time(&mut self, now_ms: u64) {
+        self.late.now_ms = now_ms;
+    }
+
     fn is_empty(&self) -> Result<bool, ChatError> {
         Ok(fold::is_empty(&self.store)?)
     }
@@ -507,12 +556,17 @@ impl Vnode for Chat {
         }
         self.forget_heads();
         self.recent.clear();
+        self.late.forget_rows();
         Ok(())
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ChatError> {
         turn.later(self.sweep_interval(), ChatCommand::Sweep);
-        Ok(())
+        Ok(self.late.serve(&self.store, turn.now_ms().max(turn.earlier_run_ms()))?)
+    }
+
+    fn retention(config: &ChatConfig) -> Vec<(&'static str, u64)> {
+        crate::sweep::retention(config)
     }
 
     fn starts_early(config: &ChatConfig) -> bool {
@@ -566,9 +620,7 @@ impl Vnode for Chat {
     fn resolve(command: &ChatCommand, replies: &[ChatReply]) -> Option<Resolution<Self>> {
         match command {
             ChatCommand::Page(query) => {
-                // Each page keeps the index of its replica, to which the repairs refer.
-                let pages = digest::pages(replies);
-                let (reply, repairs) = page::resolve(query, &pages, PageBounds::default())?;
+                let (reply, repairs) = digest::resolve(query, replies)?;
                 Some(Resolution { reply: ChatReply::Page(reply), repairs })
             }
             ChatCommand::Digest(_) => {

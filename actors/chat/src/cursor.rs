@@ -3,10 +3,12 @@
 //! position is encoded. It does not know the store.
 //!
 //! A forward position looks back: it stays at the last id that was shown and is older than two seconds, and contains a
-//! 64-bit hash of each id that was shown after it. The next read starts there and finds late messages between them.
+//! 64-bit hash of each id that was shown after it. The next read starts there and finds other messages between them.
+//! Those that arrive even later are the subject of `late`.
 
 use crate::id::MessageId;
 use crate::item::ChatItem;
+use crate::late::progress::Progress;
 use crate::limits::{CURSOR_LOOK_BACK_MS, CURSOR_SEEN_MAX};
 use crate::page::{PageQuery, PageReply};
 use crate::shared::SharedItem;
@@ -42,6 +44,16 @@ pub struct Position {
     after: Option<MessageId>,
     /// Hashes of the ids later than `after` that were shown, oldest first.
     seen: Vec<u64>,
+    pub(crate) progress: Progress,
+}
+
+/// The ids that a position may pass, and need not remember.
+#[derive(Clone, Copy)]
+pub(crate) struct Settling {
+    /// Only those before this time.
+    pub(crate) horizon_ms: u64,
+    /// Only those below this one.
+    pub(crate) below: Option<MessageId>,
 }
 
 /// The new messages of a page, and the position after it.
@@ -71,7 +83,48 @@ impl Position {
     /// The position after a message that the client has seen. The message may get a larger id later; it is still not
     /// shown again.
     pub fn after(id: MessageId) -> Self {
-        Self { after: Some(id), seen: vec![hash(&id)] }
+        Self { seen: vec![hash(&id)], ..Self::at(id) }
+    }
+
+    /// The position after an id, for a reader that recognises that message by itself.
+    #[doc(hidden)]
+    pub fn at(id: MessageId) -> Self {
+        Self { after: Some(id), ..Self::default() }
+    }
+
+    /// The id up to which the reader has passed the log.
+    #[doc(hidden)]
+    pub fn passed(&self) -> Option<MessageId> {
+        self.after
+    }
+
+    /// That id, if it says everything about the position.
+    pub(crate) fn as_id(&self) -> Option<MessageId> {
+        self.after.filter(|id| self.seen.is_empty() && self.progress.follows_from(id.time_ms()))
+    }
+
+    /// Whether the reader has seen this message, and still remembers that.
+    pub(crate) fn has_seen(&self, item: &ChatItem) -> bool {
+        is_known(|hash| self.seen.contains(hash), item)
+    }
+
+    /// Whether a delete mark at this id may cover messages that the reader has not seen.
+    pub(crate) fn lacks_through(&self, mark: MessageId) -> bool {
+        self.after < Some(mark) && !self.seen.contains(&hash(&mark))
+    }
+
+    /// Notes that the ids after this one have to be read again.
+    pub(crate) fn rewind_to(&mut self, after: Option<MessageId>) {
+        let after = after.unwrap_or(MessageId::SMALLEST);
+        self.progress.rewind = Some(self.progress.rewind.map_or(after, |earlier| earlier.min(after)));
+    }
+
+    /// The position from which to read them, if there are any.
+    pub(crate) fn rewound(&self) -> Option<Self> {
+        let after = Some(self.progress.rewind?);
+        let mut rewound = Self { after, ..self.clone() };
+        rewound.progress.rewind = None;
+        Some(rewound)
     }
 
     /// The query for a reader that wants `limit` messages. Read the wall clock *before* running the query, and pass the
@@ -91,55 +144,73 @@ impl Position {
     /// page must be the result of [`Position::query`]. `now_ms` must be a time before the page was read. With a later
     /// time, a message that arrives in between could be below the new position and never be shown.
     pub fn advance(&self, page: PageReply, limit: u16, now_ms: u64) -> Step {
-        let known: BTreeSet<u64> = self.seen.iter().copied().collect();
-        let mut passed = Vec::with_capacity(page.items.len());
-        let (mut items, mut cut) = (Vec::with_capacity(page.items.len()), false);
-        for item in page.items {
-            if !is_known(&known, &item) {
-                if items.len() >= usize::from(limit) {
-                    cut = true;
-                    break;
-                }
-                passed.push(item.id());
-                items.push(item);
-            } else {
-                passed.push(item.id());
-            }
-        }
-        let horizon_ms = now_ms.saturating_sub(CURSOR_LOOK_BACK_MS);
-        let settled = |id: &MessageId| id.time_ms() < horizon_ms;
-        let mut after = page.covered.after.max(passed.iter().copied().filter(settled).max());
-        if page.more && !cut {
-            after = after.max(Some(page.covered.through).filter(settled));
-        }
-        let position = Self::looking_back(after, &self.seen, &passed);
-        Step { items, more: cut || page.more, position }
+        let settling = Settling { horizon_ms: now_ms.saturating_sub(CURSOR_LOOK_BACK_MS), below: None };
+        let mut room = 0..limit;
+        self.clone().advance_while(page, settling, |_| room.next().is_some())
     }
 
-    /// The position at `after` for a reader that had seen `before` and has now passed these ids.
-    fn looking_back(mut after: Option<MessageId>, before: &[u64], passed: &[MessageId]) -> Self {
-        let mut seen = Vec::new();
-        if !before.is_empty() {
-            let hashes: BTreeSet<u64> = passed.iter().map(hash).collect();
-            // These were shown, but are not in this page: they are beyond its end, or on another replica that may
-            // return them again.
-            seen.extend(before.iter().copied().filter(|hash| !hashes.contains(hash)));
+    /// The same, up to the first new message that the reader does not `take`.
+    pub(crate) fn advance_while(
+        mut self,
+        page: PageReply,
+        settling: Settling,
+        mut take: impl FnMut(&SharedItem) -> bool,
+    ) -> Step {
+        let known: BTreeSet<u64> = self.seen.iter().copied().collect();
+        let mut passed = Vec::with_capacity(page.items.len());
+        let mut items = Vec::with_capacity(page.items.len());
+        let mut cut = false;
+        for item in page.items {
+            let is_new = !is_known(|hash| known.contains(hash), &item);
+            if is_new && !take(&item) {
+                cut = true;
+                break;
+            }
+            passed.push(item.id());
+            if is_new {
+                items.push(item);
+            }
         }
-        let mut recent: Vec<MessageId> = passed.iter().copied().filter(|id| after < Some(*id)).collect();
-        let excess = (seen.len() + recent.len()).saturating_sub(CURSOR_SEEN_MAX);
-        let forgotten = excess.min(seen.len());
-        seen.drain(..forgotten);
-        let skipped: Vec<MessageId> = recent.drain(..excess - forgotten).collect();
-        after = after.max(skipped.into_iter().max());
-        seen.extend(recent.iter().map(hash));
-        Self { after, seen }
+
+        let is_promised = |id: &MessageId| settling.below.is_none_or(|below| *id < below);
+        let is_settled = |id: &MessageId| id.time_ms() < settling.horizon_ms && is_promised(id);
+        let mut settled = page.covered.after.max(passed.iter().rev().copied().find(is_settled));
+        if page.more && !cut {
+            settled = settled.max(Some(page.covered.through).filter(is_settled));
+        }
+
+        self.look_back_from(settled, &passed);
+        if self.after > settled && !self.after.as_ref().is_some_and(is_promised) {
+            self.rewind_to(settled);
+        }
+        Step { items, more: cut || page.more, position: self }
+    }
+
+    /// Moves to `after` for a reader that has now passed these ids, or further if it cannot remember them all.
+    fn look_back_from(&mut self, after: Option<MessageId>, passed: &[MessageId]) {
+        if !self.seen.is_empty() {
+            // What stays was shown, but is not in this page: it is beyond its end, or on another replica that may
+            // return it again.
+            let hashes: BTreeSet<u64> = passed.iter().map(hash).collect();
+            self.seen.retain(|hash| !hashes.contains(hash));
+        }
+
+        let recent = &passed[passed.partition_point(|id| Some(*id) <= after)..];
+        let room = CURSOR_SEEN_MAX - self.progress.words().len();
+        let excess = (self.seen.len() + recent.len()).saturating_sub(room);
+        let forgotten = excess.min(self.seen.len());
+        let (skipped, recent) = recent.split_at(excess - forgotten);
+
+        self.seen.drain(..forgotten);
+        self.seen.extend(recent.iter().map(hash));
+        self.after = after.max(skipped.last().copied());
     }
 }
 
 /// Whether the reader knows the item, by its id or by an alias. The id may have become an alias when the ids of the key
 /// were joined.
-fn is_known(known: &BTreeSet<u64>, item: &ChatItem) -> bool {
-    let by = |id: &MessageId| known.contains(&hash(id));
+fn is_known(knows: impl Fn(&u64) -> bool, item: &ChatItem) -> bool {
+    let by = |id: &MessageId| knows(&hash(id));
     by(&item.id()) || matches!(item, ChatItem::Keyed { aliases, .. } if aliases.iter().any(by))
 }
 
@@ -150,7 +221,7 @@ fn fnv(bytes: &[u8]) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-fn hash(id: &MessageId) -> u64 {
+pub(crate) fn hash(id: &MessageId) -> u64 {
     fnv(&id.0)
 }
 
@@ -167,7 +238,12 @@ impl fmt::Display for Cursor {
             Self::Forward(position) => {
                 bytes.push(if position.after.is_some() { FORWARD } else { FORWARD_START });
                 bytes.extend(position.after.iter().flat_map(|id| id.0));
-                bytes.extend(position.seen.iter().flat_map(|hash| hash.to_be_bytes()));
+
+                // Beyond the limit the oldest hashes are left out, and their messages may be shown again.
+                let progress = position.progress.words();
+                let excess = (progress.len() + position.seen.len()).saturating_sub(CURSOR_SEEN_MAX);
+                bytes.extend(progress.iter().flat_map(|word| word.to_be_bytes()));
+                bytes.extend(position.seen[excess..].iter().flat_map(|hash| hash.to_be_bytes()));
             }
             Self::Backward { before } => {
                 bytes.push(BACKWARD);
@@ -209,8 +285,12 @@ fn forward(after: Option<MessageId>, rest: &[u8]) -> Result<Cursor, CursorError>
     if hashes.len() > CURSOR_SEEN_MAX {
         return Err(CursorError);
     }
-    let seen = hashes.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
-    Ok(Cursor::Forward(Position { after, seen }))
+
+    let words: Vec<u64> = hashes.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
+    Ok(Cursor::Forward(match Progress::split_off(&words) {
+        Some((progress, seen)) => Position { after, seen: seen.to_vec(), progress },
+        None => Position { after, seen: words, progress: Progress::default() },
+    }))
 }
 
 fn from_text(text: &str) -> Option<Vec<u8>> {
@@ -290,7 +370,7 @@ mod tests {
         fn a_cursor_is_read_back_and_a_damaged_one_is_refused(
             after: Option<[u8; 20]>, seen in prop::collection::vec(any::<u64>(), 0..20), at: prop::sample::Index
         ) {
-            let position = Position { after: after.map(MessageId), seen };
+            let position = Position { after: after.map(MessageId), seen, ..Position::start() };
             for cursor in [
                 Cursor::Forward(position),
                 Cursor::Backward { before: MessageId(after.unwrap_or([3; 20])) },
@@ -314,7 +394,8 @@ mod tests {
     #[test]
     fn a_long_text_is_refused_before_it_is_read() {
         assert_eq!("A".repeat(1 << 20).parse::<Cursor>(), Err(CursorError));
-        let full = Position { after: Some(MessageId::LARGEST), seen: vec![u64::MAX; 512] };
+        let full =
+            Position { after: Some(MessageId::LARGEST), seen: vec![u64::MAX; 512], ..Position::start() };
         let text = Cursor::Forward(full.clone()).to_string();
         assert!(text.len() <= CHARACTERS_MAX);
         assert_eq!(text.parse(), Ok(Cursor::Forward(full)));
@@ -322,7 +403,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_cursor_does_not_change() {
-        let position = Position { after: Some(MessageId::SMALLEST), seen: vec![1] };
+        let position = Position { after: Some(MessageId::SMALLEST), seen: vec![1], ..Position::start() };
         assert_eq!(Cursor::Forward(position).to_string(), "AQEAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAABw89UZg");
     }
 
@@ -356,6 +437,6 @@ mod tests {
         let covered = Span { after: Some(id(5, 5)), through: id(5, 5) };
         let page = PageReply { mark: Some(id(5, 5)), items: Vec::new(), covered, more: true };
         let step = Position::start().advance(page, 9, 0);
-        assert_eq!(step.position, Position { after: Some(id(5, 5)), seen: Vec::new() });
+        assert_eq!(step.position, Position::at(id(5, 5)));
     }
 }

@@ -9,18 +9,27 @@
 use crate::chat::ChatReply;
 use crate::id::MessageId;
 use crate::item::ChatItem;
-use crate::page::{PageReply, Span};
+use crate::late::carrier::{self, LastArrival, Notes};
+use crate::page::{self, PageBounds, PageQuery, PageReply, Repairs, Span};
 use crate::shared::SharedItem;
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::{Hasher128, SipHasher13};
+use std::borrow::Cow;
 use std::hash::Hash;
 
 /// The digest of a page. Equal pages have equal digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PageDigest(
-    /// `None` if several replies with different digests were joined. It matches no other digest.
-    Option<u128>,
-);
+pub struct PageDigest(Sum);
+
+/// The first two variants have the encoding of an `Option`, which is what earlier releases read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Sum {
+    /// Several replies with different digests were joined. It matches no other digest.
+    Mixed,
+    Plain(u128),
+    /// For a reader that asks about late messages, from a replica that has some.
+    Noted(u128, LastArrival),
+}
 
 fn hasher() -> SipHasher13 {
     SipHasher13::new_with_keys(0x72_69_6e_67, 0x77_6f_72_6b)
@@ -37,7 +46,7 @@ impl PageDigest {
         let mut hasher = hasher();
         (mark, covered, more).hash(&mut hasher);
         sums.for_each(|sum| sum.hash(&mut hasher));
-        Self(Some(hasher.finish128().as_u128()))
+        Self(Sum::Plain(hasher.finish128().as_u128()))
     }
 
     /// The hash of an item.
@@ -49,12 +58,31 @@ impl PageDigest {
 
     /// The digest of a page.
     pub fn of_page(page: &PageReply) -> Self {
-        Self::of(page.mark, page.items.iter().map(SharedItem::sum), page.covered, page.more)
+        let notes =
+            page.items.iter().rev().take_while(|item| matches!(***item, ChatItem::Mark { .. })).count();
+        let messages = &page.items[..page.items.len() - notes];
+        Self::of(page.mark, messages.iter().map(SharedItem::sum), page.covered, page.more)
+    }
+
+    fn sum(self) -> Option<u128> {
+        match self.0 {
+            Sum::Mixed => None,
+            Sum::Plain(sum) | Sum::Noted(sum, _) => Some(sum),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn with_note(self, last: Option<LastArrival>) -> Self {
+        last.zip(self.sum()).map_or(self, |(last, sum)| Self(Sum::Noted(sum, last)))
+    }
+
+    pub(crate) fn note(self) -> Option<LastArrival> {
+        if let Sum::Noted(_, last) = self.0 { Some(last) } else { None }
     }
 
     /// Whether both are digests of the same page.
     pub fn same(self, other: Self) -> bool {
-        self.0.is_some() && self == other
+        self.sum().is_some() && self.sum() == other.sum()
     }
 
     /// Joins the digests of several nodes that count as one replica.
@@ -64,7 +92,7 @@ impl PageDigest {
             _ => None,
         });
         let first = digests.next()?;
-        Some(if digests.all(|other| other.same(first)) { first } else { Self(None) })
+        Some(if digests.all(|other| other.same(first)) { first } else { Self(Sum::Mixed) })
     }
 }
 
@@ -90,8 +118,41 @@ pub(crate) fn needs_full_read(replies: &[ChatReply]) -> Vec<usize> {
     to_read
 }
 
+/// Merges the pages and digests of replicas. A reader that asks about late messages also gets the notes of all of them.
+pub(crate) fn resolve(query: &PageQuery, replies: &[ChatReply]) -> Option<(PageReply, Repairs)> {
+    let mut notes = Notes::default();
+    let has_notes = |reply: &ChatReply| match reply {
+        ChatReply::Page(page) => Notes::are_in(page),
+        ChatReply::Digest(digest) => digest.note().is_some(),
+        _ => false,
+    };
+
+    let mut replies = Cow::Borrowed(replies);
+    if replies.iter().any(has_notes) {
+        for reply in replies.to_mut() {
+            match reply {
+                ChatReply::Page(page) => notes.take_from(page),
+                ChatReply::Digest(digest) => notes.last_arrivals.extend(digest.note()),
+                _ => {}
+            }
+        }
+    }
+
+    // Each page keeps the index of its replica, to which the repairs refer.
+    let (mut page, repairs) = page::resolve(query, &pages(&replies), PageBounds::default())?;
+    for (_, lacking) in &repairs {
+        if lacking.content().is_some() && carrier::horizon_ms(query).is_some() {
+            notes.note_lacking(lacking.id());
+        }
+    }
+    if notes != Notes::default() {
+        notes.append_to(&mut page);
+    }
+    Some((page, repairs))
+}
+
 /// The page of each replica, with the index of its reply. For a digest, this is the returned page that it matches.
-pub(crate) fn pages(replies: &[ChatReply]) -> Vec<(usize, &PageReply)> {
+fn pages(replies: &[ChatReply]) -> Vec<(usize, &PageReply)> {
     let wholes: Vec<(usize, &PageReply)> = (replies.iter().enumerate())
         .filter_map(|(place, reply)| match reply {
             ChatReply::Page(page) => Some((place, page)),

@@ -10,10 +10,11 @@
 //! | 19 | 0 | 1 or 2 |
 //!
 //! A message that was undeleted has kind 3. Bytes 0–7 place it just above the delete mark, bytes 8–17 are the start of
-//! its first id, and byte 18 is a hash of that id.
+//! its first id, and byte 18 is a hash of that id. Kind 4 has the same layout. It is for a new message that has to follow
+//! an id from the future, such as a delete mark from a client whose clock is ahead.
 
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
-use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use ringwork_core::limits::{CLOCK_AHEAD_MS_MAX, CLOCK_DIFFERENCE_MS_MAX};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use siphasher::sip::SipHasher13;
 use std::fmt;
@@ -21,6 +22,7 @@ use std::str::FromStr;
 
 const BYTES: usize = 20;
 const RECOVERED: u8 = 3;
+const PLACED: u8 = 4;
 const CHARACTERS: usize = 32;
 const ULID_CHARACTERS: usize = 26;
 /// Crockford's base 32. Its characters ascend in ASCII, so texts sort like the bytes.
@@ -99,6 +101,27 @@ impl MessageId {
         Self(bytes)
     }
 
+    /// The id of a new message that has to follow `end`. `stamp_above` is the node's hybrid clock, which follows `end`
+    /// only as far as the clocks of nodes differ. A client can choose `end`, and its time is not the cluster's.
+    #[doc(hidden)]
+    #[inline]
+    pub fn above(end: Self, now_ms: u64, stamp_above: impl FnOnce(HybridTime) -> Stamp) -> Self {
+        let is_of_a_node =
+            end.kind() == IdKind::Server && end.time_ms() <= now_ms + 2 * CLOCK_DIFFERENCE_MS_MAX;
+        let id = Self::from_stamp(stamp_above(if is_of_a_node {
+            end.hybrid_time()
+        } else {
+            HybridTime::default()
+        }));
+        if id > end {
+            return id;
+        }
+
+        let mut placed = id.recovered(id.start(), end);
+        placed.0[BYTES - 1] = PLACED;
+        placed
+    }
+
     /// The id for a client's ULID: 26 characters, in upper or lower case.
     pub fn from_ulid_text(text: &str) -> Result<Self, IdError> {
         if text.len() != ULID_CHARACTERS {
@@ -142,10 +165,11 @@ impl MessageId {
         self.hybrid_time().milliseconds()
     }
 
-    /// The same, except that an undeleted message keeps the time of its first id.
+    /// The same, except that a message which was placed above another id keeps its own time.
     #[doc(hidden)]
     pub fn sent_ms(&self) -> u64 {
-        let time = if self.is_recovered() { &self.0[8..14] } else { &self.0[..6] };
+        let time =
+            if matches!(self.0[BYTES - 1], RECOVERED | PLACED) { &self.0[8..14] } else { &self.0[..6] };
         time.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
     }
 
@@ -158,6 +182,7 @@ impl MessageId {
     pub(crate) fn start(&self) -> u128 {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte));
         let count = match self.kind() {
+            IdKind::Unknown(PLACED) => return number(&self.0[8..18]),
             IdKind::Ulid => number(&self.0[14..16]),
             IdKind::Uuid => number(&self.0[10..12]),
             IdKind::Server | IdKind::Unknown(_) => 0,

@@ -2,6 +2,7 @@
 //! two states of an item are joined. The effect of a delete mark on messages is defined in `merge`.
 
 use crate::id::MessageId;
+use crate::late::carrier;
 use crate::layout;
 use ringwork_core::module::vnode::Item;
 use ringwork_core::wire::Wire;
@@ -110,7 +111,10 @@ impl Item for ChatItem {
     fn key(&self) -> Vec<u8> {
         match self {
             Self::Message { user, id, .. } => layout::message_key(user, *id, None),
-            Self::Keyed { user, key, .. } => layout::keyed_key(user, key),
+            Self::Keyed { user, key, .. } => match carrier::arrival_in(key) {
+                Some(arrival) => layout::late_key(user, arrival),
+                None => layout::keyed_key(user, key),
+            },
             Self::Mark { user, .. } => layout::mark_key(user),
         }
     }

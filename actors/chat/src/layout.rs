@@ -15,9 +15,13 @@
 //! The key of a message row includes the idempotency key. So a message and a keyed message with the same id, which no
 //! node creates, are two rows and do not overwrite each other. Users with deleted rows that still must be removed are
 //! listed under a prefix that no escaped user begins with.
+//!
+//! The late rows (see `late`) follow that list, under the same prefix: the user and the number of the arrival, with
+//! the id as value. Earlier releases take them for invalid entries of the list, and remove them.
 
 use crate::id::MessageId;
 use crate::item::{ChatItem, Content};
+use crate::late::Arrival;
 use ringwork_core::module::keyspace::Read;
 use ringwork_core::module::store::{KeyRange, StoreError, read_stored};
 use ringwork_core::wire::Wire;
@@ -35,7 +39,11 @@ const ID_BYTES: usize = 20;
 const ROW: &str = "a stored row of chat";
 /// At this position, an escaped user has 0x00 0x00 (its end) or 0x00 0xff (a NUL), but never 0x00 0x01.
 const LEFTOVERS: [u8; 2] = [0, 1];
-/// The first key after the list of leftovers.
+/// The time of the message that was furthest ahead of the clock. No name has this byte, or that of [`LATE`].
+pub(crate) const AHEAD_KEY: &[u8] = &[0, 1, 0xfe];
+/// The prefix of the late rows.
+pub(crate) const LATE: &[u8] = &[0, 1, 0xff];
+/// The first key after the list of leftovers and the late rows.
 pub(crate) const AFTER_LEFTOVERS: [u8; 2] = [0, 2];
 
 static UNREADABLE: AtomicU64 = AtomicU64::new(0);
@@ -227,7 +235,7 @@ pub(crate) fn mark_and_keys(user: &str) -> KeyRange {
 
 /// The list of users with rows that must be removed.
 pub(crate) fn leftovers() -> KeyRange {
-    KeyRange::prefix(&LEFTOVERS)
+    KeyRange { end: Bound::Excluded(AHEAD_KEY.into()), ..KeyRange::prefix(&LEFTOVERS) }
 }
 
 pub(crate) fn is_leftover(key: &[u8]) -> bool {
@@ -248,6 +256,50 @@ pub(crate) fn leftover_user(key: &[u8]) -> Option<String> {
 pub(crate) fn leftover_place(value: &[u8]) -> Result<Option<MessageId>, StoreError> {
     StoreError::check_unversioned(ROW, value, ID_BYTES)?;
     Ok(<[u8; ID_BYTES]>::try_from(value).ok().map(MessageId))
+}
+
+pub(crate) fn late_key(user: &str, arrival: Arrival) -> Vec<u8> {
+    [LATE, &user_prefix(user), &arrival.0.to_be_bytes()].concat()
+}
+
+/// The late rows of a user after this one.
+pub(crate) fn late_range(user: &str, after: Arrival) -> KeyRange {
+    let end = [LATE, &after_user(&user_prefix(user))].concat();
+    KeyRange { start: Bound::Excluded(late_key(user, after).into()), end: Bound::Excluded(end.into()) }
+}
+
+/// The part of a range that has late rows.
+pub(crate) fn late_within(range: &KeyRange) -> KeyRange {
+    let all = KeyRange::prefix(LATE);
+    let start = match &range.start {
+        Bound::Included(key) | Bound::Excluded(key) if &key[..] >= LATE => range.start.clone(),
+        _ => all.start,
+    };
+    let end = match &range.end {
+        Bound::Included(key) | Bound::Excluded(key) if key[..] < AFTER_LEFTOVERS[..] => range.end.clone(),
+        _ => all.end,
+    };
+    KeyRange { start, end }
+}
+
+pub(crate) fn late_user(key: &[u8]) -> Option<String> {
+    split_user(key.strip_prefix(LATE)?).map(|(user, _)| user)
+}
+
+/// The number of a late row, and the id of its message.
+pub(crate) fn parse_late(key: &[u8], value: &[u8]) -> Result<(Arrival, MessageId), StoreError> {
+    StoreError::check_unversioned(ROW, value, ID_BYTES)?;
+    let row = key.last_chunk().zip(value.try_into().ok());
+    let (number, id) =
+        row.ok_or_else(|| StoreError::Damaged("a late row of chat cannot be read".to_owned()))?;
+    Ok((Arrival(u64::from_be_bytes(*number)), MessageId(id)))
+}
+
+/// The value of [`AHEAD_KEY`]; 0 if there is none.
+pub(crate) fn read_ahead_ms(read: &dyn Read) -> Result<u64, StoreError> {
+    let Some(value) = read.get(AHEAD_KEY)? else { return Ok(0) };
+    StoreError::check_unversioned(ROW, &value, size_of::<u64>())?;
+    Ok(value.first_chunk().map_or(0, |time| u64::from_be_bytes(*time)))
 }
 
 /// The value of a row; `None` if there is no such row or it cannot be read.
@@ -338,6 +390,7 @@ mod tests {
         assert_eq!(alias_key("", id), [&[0, 0, 3][..], &[7; 20]].concat());
         assert_eq!(message_key("a", id, Some("k")), [&[b'a', 0, 0, 4][..], &[7; 20], b"k"].concat());
         assert_eq!(leftover_key("a"), [0, 1, b'a', 0, 0]);
+        assert_eq!(late_key("a", Arrival(0x0102)), [0, 1, 0xff, b'a', 0, 0, 0, 0, 0, 0, 0, 0, 1, 2]);
         let row = StoredMessage {
             content: Content { text: "hi".into(), from: Some("b".into()) },
             aliases: BTreeSet::new(),

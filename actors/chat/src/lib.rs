@@ -4,7 +4,7 @@
 //!
 //! Read the modules in this order: [`id`] and [`key`] (identity of a message), [`item`] (what is replicated and how it
 //! joins), `layout` (rows), [`chat`] with `merge`, `fold` and [`sweep`] (the vnode), [`page`] (reads a log, and merges
-//! the pages of several replicas), [`cursor`] (the position of a reader), [`users`] (lists users with messages).
+//! the pages of several replicas), [`cursor`] (the position of a reader), `late` (messages that arrive behind it), [`users`] (lists users with messages).
 
 pub mod chat;
 pub mod cursor;
@@ -13,6 +13,7 @@ mod fold;
 pub mod id;
 pub mod item;
 pub mod key;
+mod late;
 mod layout;
 pub mod limits;
 mod merge;
@@ -29,6 +30,12 @@ pub mod users;
 mod harness;
 #[cfg(test)]
 mod tests;
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::late::poll::{Poll, Polled, Quorum, Reader, Wanted};
+}
 
 pub use chat::{Chat, ChatCommand, ChatConfig, ChatError, ChatReply};
 pub use cursor::{Cursor, CursorError, Position};

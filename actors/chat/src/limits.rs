@@ -23,6 +23,11 @@ pub const PAGE_MESSAGES_INLINE: u16 = 128;
 pub const CURSOR_SEEN_MAX: usize = 512;
 /// How far a cursor looks back: longer than the difference between the clocks of a cluster plus the duration of a send.
 pub const CURSOR_LOOK_BACK_MS: u64 = 2_000;
+/// Late rows that a replica returns at a time, and how often one request asks for more.
+pub(crate) const LATE_ROWS_MAX: usize = 500;
+pub(crate) const LATE_ROUNDS_MAX: usize = 8;
+/// A replica with more late rows that a reader has not taken vouches for no message, so the reader may get repeats.
+pub(crate) const VOUCHING_ROWS_MAX: usize = 20_000;
 /// Users whose delete mark and last id a vnode caches, with about 200 bytes each.
 pub(crate) const HEADS_MAX: usize = 4096;
 /// Size of the cached part of one log: a page of a hundred short messages.

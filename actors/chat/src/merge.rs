@@ -9,6 +9,7 @@
 use crate::chat::{Chat, ChatError, KnownHead};
 use crate::id::MessageId;
 use crate::item::{ChatItem, Content};
+use crate::late::carrier;
 use crate::layout::{self, LoadedKey, Row, StoredAlias, StoredKey, StoredMark, StoredMessage};
 use ringwork_core::module::keyspace::Sequence;
 use ringwork_core::module::store::{Direction, Flow};
@@ -27,7 +28,13 @@ impl Chat {
     pub(crate) fn merge_item(&mut self, item: ChatItem, budget: &mut usize) -> Result<Merged, ChatError> {
         match item {
             ChatItem::Message { user, id, content } => self.merge_message(user, id, content),
-            ChatItem::Keyed { .. } => self.merge_keyed(item),
+            ChatItem::Keyed { ref user, ref key, id, .. } => match carrier::arrival_in(key) {
+                Some(arrival) => {
+                    self.put_late_row(user, arrival, id);
+                    Ok(Merged::Unchanged)
+                }
+                None => self.merge_keyed(item),
+            },
             ChatItem::Mark { user, through } => self.merge_mark(&user, through, budget),
         }
     }
@@ -70,6 +77,9 @@ impl Chat {
                 Some(before) => (Some(before.content), Merged::Conflicting),
             }
         };
+        if before.is_none() {
+            self.note_arrival(&user, id)?;
+        }
         let message = StoredMessage { content, aliases: BTreeSet::new() };
         self.store.put(row, stored(&message)?);
         let turn = self.store.turn();
@@ -137,6 +147,9 @@ impl Chat {
             }
         }
         let deleted = content.is_none();
+        if !deleted && before.as_ref().is_none_or(|before| before.id() != id) {
+            self.note_arrival(&user, id)?;
+        }
         let key_row = StoredKey { id, aliases: aliases.clone(), deleted };
         let message = content.map(|content| stored(&StoredMessage { content, aliases })).transpose()?;
         self.store.put(layout::keyed_key(&user, &key), stored(&key_row)?);
@@ -233,8 +246,8 @@ impl Chat {
         Ok(())
     }
 
-    /// Removes the message rows from `after` (exclusive) to `through` (inclusive), as far as the budget allows. If some
-    /// are left, returns the id up to which they were removed.
+    /// Removes the message rows from `after` (exclusive) to `through` (inclusive), and then their late rows, as far as
+    /// the budget allows. If some are left, returns the id up to which they were removed.
     pub(crate) fn remove_messages(
         &mut self,
         user: &str,
@@ -263,6 +276,8 @@ impl Chat {
         for row in rows {
             self.store.remove(row);
         }
-        Ok(removed_through)
+
+        let has_late_rows = removed_through.is_none() && self.remove_late_rows(user, through, budget)?;
+        Ok(removed_through.or(has_late_rows.then_some(through)))
     }
 }

@@ -99,7 +99,11 @@ pub(crate) struct Room {
 
 impl Room {
     pub(crate) fn new(query: &PageQuery, bounds: PageBounds) -> Self {
-        let messages = usize::from(query.limit).min(bounds.messages).max(1);
+        Self::of(query.limit, bounds)
+    }
+
+    pub(crate) fn of(limit: u16, bounds: PageBounds) -> Self {
+        let messages = usize::from(limit).min(bounds.messages).max(1);
         Self { messages, bytes: bounds.bytes, taken: false }
     }
 

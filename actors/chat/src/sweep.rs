@@ -9,7 +9,7 @@ use crate::chat::{Chat, ChatCommand, ChatConfig, ChatError};
 use crate::id::MessageId;
 use crate::item::ChatItem;
 use crate::layout::{self, Row};
-use crate::limits::{REMOVED_ROWS_MAX, SCAN_MARKS_MAX, SCAN_ROWS_MAX};
+use crate::limits::{CURSOR_LOOK_BACK_MS, REMOVED_ROWS_MAX, SCAN_MARKS_MAX, SCAN_ROWS_MAX};
 use bytes::Bytes;
 use ringwork_core::module::keyspace::Read;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
@@ -41,7 +41,32 @@ pub struct ScanPosition {
 /// The expired messages, and the position for the next scan; `None` if this scan reached the end.
 pub(crate) type Scanned = (Vec<(String, MessageId)>, Option<ScanPosition>);
 
+const AGE_SETTING: &str = "chat.retention.age";
+const COUNT_SETTING: &str = "chat.retention.count";
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// See [`Vnode::retention`].
+pub(crate) fn retention(config: &ChatConfig) -> Vec<(&'static str, u64)> {
+    let age_ms = config.retention_age.map_or(u64::MAX, milliseconds);
+    vec![(AGE_SETTING, age_ms), (COUNT_SETTING, config.retention_count.unwrap_or(u64::MAX))]
+}
+
 impl Chat {
+    /// The settings in force. A mark deletes on all replicas, so the member that keeps most decides.
+    fn agreed_config(&self, turn: &Turn<'_, Self>) -> ChatConfig {
+        let agreed =
+            |setting, own: u64| Some(own.max(turn.retention_of_cluster(setting))).filter(|it| *it < u64::MAX);
+        let age_ms = self.config.retention_age.and_then(|age| agreed(AGE_SETTING, milliseconds(age)));
+        ChatConfig {
+            retention_age: age_ms.map(Duration::from_millis),
+            retention_count: self.config.retention_count.and_then(|count| agreed(COUNT_SETTING, count)),
+            ..self.config
+        }
+    }
+
     /// Never zero, because that would cause an endless series of turns.
     pub(crate) fn sweep_interval(&self) -> Duration {
         self.config.sweep_interval.max(PAUSE)
@@ -52,15 +77,21 @@ impl Chat {
         now_ms.saturating_add(u64::try_from(patience).unwrap_or(u64::MAX))
     }
 
+    /// Whether a series has ended or is lost. The clock may have been set back since it began.
+    fn is_free(&self, until_ms: u64, now_ms: u64) -> bool {
+        now_ms >= until_ms || until_ms > self.lost_at(self.lost_at(now_ms))
+    }
+
     pub(crate) fn sweep(&mut self, turn: &mut Turn<'_, Self>) -> Result<Outcome<Self>, ChatError> {
         let now_ms = turn.now_ms();
         turn.later(self.sweep_interval(), ChatCommand::Sweep);
-        if now_ms >= self.clearing_until_ms {
+        if self.is_free(self.clearing_until_ms, now_ms) {
             self.clearing_until_ms = self.lost_at(now_ms);
             turn.later(Duration::ZERO, ChatCommand::ClearLeftovers);
         }
-        let expires = self.config.retention_age.is_some() || self.config.retention_count.is_some();
-        if expires && now_ms >= self.scanning_until_ms {
+        let config = self.agreed_config(turn);
+        let expires = config.retention_age.is_some() || config.retention_count.is_some();
+        if expires && self.is_free(self.scanning_until_ms, now_ms) {
             self.scanning_until_ms = self.lost_at(now_ms);
             turn.later(Duration::ZERO, ChatCommand::Scan(None));
         }
@@ -106,8 +137,9 @@ impl Chat {
         Ok(Outcome::Nothing)
     }
 
-    pub(crate) fn scan(&self, position: Option<ScanPosition>, place: TurnPlace) -> Outcome<Self> {
-        let config = self.config.clone();
+    pub(crate) fn scan(&self, position: Option<ScanPosition>, turn: &Turn<'_, Self>) -> Outcome<Self> {
+        let config = self.agreed_config(turn);
+        let place = TurnPlace { now_ms: turn.confirmed_ms(), ..turn.place() };
         Outcome::Offload(Box::new(move |snapshot| {
             let from = position.unwrap_or_default();
             let (marks, next) = find_expired(snapshot, &config, place, from, SCAN_ROWS_MAX)?;
@@ -132,7 +164,7 @@ impl Chat {
             }
         }
         let now_ms = turn.now_ms();
-        if budget == 0 && now_ms >= self.clearing_until_ms {
+        if budget == 0 && self.is_free(self.clearing_until_ms, now_ms) {
             self.clearing_until_ms = self.lost_at(now_ms);
             turn.later(PAUSE, ChatCommand::ClearLeftovers);
         }
@@ -182,7 +214,12 @@ pub(crate) fn find_expired(
             };
             let by_count = match config.retention_count {
                 Some(count) => {
-                    let mut counting = Counting { keep: count, left: &mut left, position: &mut position };
+                    // Messages from a clock that is ahead must not push out those that are sent meanwhile. Above a
+                    // mark from the future, all ids are ahead.
+                    let present = MessageId::at_ms(place.now_ms + CURSOR_LOOK_BACK_MS);
+                    let newest = if mark < Some(present) { present } else { MessageId::LARGEST };
+                    let mut counting =
+                        Counting { keep: count, newest, left: &mut left, position: &mut position };
                     counting.run(read, &user, mark.max(by_age))?
                 }
                 None => Counted::Through(None),
@@ -210,7 +247,7 @@ pub(crate) fn find_expired(
 }
 
 fn cutoff_ms(place: TurnPlace, age: Duration) -> u64 {
-    place.now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+    place.now_ms.saturating_sub(milliseconds(age))
 }
 
 fn first_key_from(read: &dyn Read, from: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
@@ -261,6 +298,8 @@ fn newest_first(
 /// Counts the messages of a log from the newest one. For a long log this takes several runs.
 struct Counting<'a> {
     keep: u64,
+    /// Later ids are not counted.
+    newest: MessageId,
     left: &'a mut u64,
     position: &'a mut ScanPosition,
 }
@@ -275,7 +314,7 @@ enum Counted {
 impl Counting<'_> {
     fn run(&mut self, read: &dyn Read, user: &str, after: Option<MessageId>) -> Result<Counted, StoreError> {
         let last = match self.position.below {
-            None => MessageId::LARGEST,
+            None => self.newest,
             Some(below) => match below.previous() {
                 Some(last) => last,
                 None => return Ok(Counted::Through(None)),

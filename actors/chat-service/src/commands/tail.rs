@@ -2,7 +2,8 @@
 //! where it broke.
 
 use super::events::{Event, EventParser};
-use super::{TailArguments, message_line, user_path};
+use super::{TailArguments, gap_warning, message_line, user_path};
+use ringwork_chat::Cursor;
 use ringwork_server::command::client::{
     CliError, NodeClient, explanation, json_line, query_string, write_line,
 };
@@ -46,6 +47,8 @@ impl Recent {
 struct Tail<'a> {
     path: String,
     json: bool,
+    /// Where the user wants to begin. Unlike a resumed stream, that has no late messages from before.
+    start: Option<String>,
     last_id: Option<String>,
     recent: Recent,
     /// Whether the connection delivered anything, which resets the failure count.
@@ -72,7 +75,8 @@ pub(super) async fn run_at(
     let mut tail = Tail {
         path: user_path(&arguments.user, "stream")?,
         json: arguments.node.json,
-        last_id: arguments.after.clone(),
+        start: arguments.after.clone(),
+        last_id: None,
         recent: Recent::default(),
         progressed: false,
         output,
@@ -96,7 +100,10 @@ pub(super) async fn run_at(
         }
         let wait = back_off(failures);
         failures = failures.saturating_add(1);
-        let from = tail.last_id.as_deref().map(|id| format!(", after message {}", explanation(id)));
+        // A cursor would mean nothing to the user.
+        let from =
+            tail.last_id.as_deref().or(tail.start.as_deref()).filter(|id| id.parse::<Cursor>().is_err());
+        let from = from.map(|id| format!(", after message {}", explanation(id)));
         let from = from.unwrap_or_default();
         let _ = writeln!(tail.errors, "{reason}; trying again in {} ms{from}", wait.as_millis());
         tokio::time::sleep(wait).await;
@@ -127,7 +134,8 @@ enum Ended {
 impl Tail<'_> {
     async fn follow(&mut self, client: &NodeClient) -> Result<Ended, CliError> {
         // Send the id twice: the standard requires the header, and the query can carry any character.
-        let after: Vec<_> = self.last_id.clone().map(|id| ("after", id)).into_iter().collect();
+        let after = self.last_id.clone().or_else(|| self.start.clone()).map(|id| ("after", id));
+        let after: Vec<_> = after.into_iter().collect();
         let mut headers = vec![("accept", "text/event-stream")];
         if let Some(id) = self.last_id.as_deref().filter(|id| id.bytes().all(|byte| byte.is_ascii_graphic()))
         {
@@ -156,14 +164,20 @@ impl Tail<'_> {
     }
 
     fn show(&mut self, event: &Event) -> Result<(), CliError> {
-        let id = event.last_id.as_deref().filter(|id| !id.is_empty());
-        let is_new = id.is_none_or(|id| self.recent.insert(id));
+        if event.kind == "gap"
+            && let Some(warning) = serde_json::from_str(&event.data).ok().as_ref().and_then(gap_warning)
+        {
+            let _ = writeln!(self.errors, "{warning}");
+            return Ok(());
+        }
         if !matches!(event.kind.as_str(), "" | "message") {
             let (kind, said) = (explanation(&event.kind), explanation(&event.data));
             let _ = writeln!(self.errors, "the node says ({kind}): {said}");
             return Ok(());
         }
-        if !is_new {
+
+        let id = event.last_id.as_deref().filter(|id| !id.is_empty());
+        if id.is_some_and(|id| !self.recent.insert(id)) {
             return Ok(());
         }
         match serde_json::from_str::<Value>(&event.data) {

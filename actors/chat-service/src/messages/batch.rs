@@ -161,7 +161,7 @@ async fn send_above(
     bounds: Bounds,
 ) -> Outcomes {
     let sends = messages.into_iter().map(|Message { position, content, .. }| {
-        id = MessageId::from_stamp(state.core.stamp_above(id.hybrid_time()));
+        id = super::new_id(state, Some(id));
         let (id, item) = (id, ChatItem::Message { user: user.to_owned(), id, content });
         async move {
             let written = merge(state, user, item, bounds).await;

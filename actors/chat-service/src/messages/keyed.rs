@@ -3,11 +3,11 @@
 //! move the message above a later message or delete.
 
 use super::{
-    Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, newest, read_page, reused_key, stored,
+    Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, new_id, newest, read_page, reused_key,
+    stored,
 };
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId, RESERVED_FOR};
 use ringwork_cluster::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
-use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
@@ -30,7 +30,7 @@ pub(super) async fn send(
         return store(state, user, key, content, bounds, Moment::MAX).await;
     }
 
-    let sender = MessageId::from_stamp(state.core.stamp_above(HybridTime::default()));
+    let sender = new_id(state, None);
     let mut reservation = Reservation { state, user, key: &key, sender, bounds, has_stored: false };
     match reservation.send(content).await {
         Err(_) if reservation.has_stored => Err(failed_send(&Verdict::Unknown, None)),
@@ -128,11 +128,12 @@ async fn store(
     lapses: Moment,
 ) -> Result<Stored, Problem> {
     let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
-    let (mut above, mut may_have_run) = (HybridTime::default(), false);
+    let mut end = None;
+    let mut may_have_run = false;
     for attempt in (1..=MINT_ATTEMPTS_MAX).take_while(|_| state.core.clock.moment() < lapses) {
         let command = {
             let (user, key, content) = (user.to_owned(), key.clone(), content.clone());
-            let id = MessageId::from_stamp(state.core.stamp_above(above));
+            let id = new_id(state, end);
             match () {
                 () if !is_ordered => ChatCommand::Send { user, key, content, id },
                 () if attempt < MINT_ATTEMPTS_MAX => ChatCommand::send_exactly(user, key, content, id),
@@ -157,8 +158,13 @@ async fn store(
                 return stored(*id, written);
             }
             (_, Some(ChatReply::Page(last))) => {
-                let end = last.items.last().map(|item| item.id()).max(last.mark);
-                above = end.map_or(above, |end| end.hybrid_time());
+                // An id from a client is in the way only at a replica of an earlier release, which then refuses again.
+                let tail = last
+                    .items
+                    .last()
+                    .map(|item| item.id())
+                    .filter(|id| attempt > 1 || !id.is_client_minted());
+                end = end.max(tail).max(last.mark);
             }
             // The first replica was lost, and the second one did not accept the id.
             (Verdict::Unknown, None) if !bounds.left(state).is_zero() => may_have_run = true,
@@ -184,7 +190,7 @@ async fn move_above_mark(
     let unknown = || failed_send(&Verdict::Unknown, None);
     let mark = read_page(state, newest(user, None, 1), bounds).await.map_err(|_| unknown())?.page.mark;
     let end = mark.unwrap_or(hidden).max(hidden);
-    let id = MessageId::from_stamp(state.core.stamp_above(end.hybrid_time()));
+    let id = new_id(state, Some(end));
     if id <= end || state.core.clock.moment() >= lapses {
         return Err(unknown());
     }

@@ -67,6 +67,13 @@ pub(crate) fn push_message(out: &mut Vec<u8>, item: &ChatItem, calendar: &mut Ca
     true
 }
 
+/// Marks the message that was appended last as late.
+pub(crate) fn mark_late(out: &mut Vec<u8>) {
+    debug_assert_eq!(out.last(), Some(&b'}'), "a message was appended");
+    out.pop();
+    out.extend_from_slice(b",\"late\":true}");
+}
+
 /// Appends the answer to a send, as [`Sent`](super::Sent) describes it.
 pub(super) fn push_sent(
     out: &mut Vec<u8>,

@@ -1,9 +1,9 @@
-//! Decides which messages a stream sends, and when. Messages that are sent at the same time reach a node in any order,
-//! so each waits a moment for those with smaller ids. The busier the log, the longer the wait. A message leaves only
-//! after a quorum read that began after its wait, so no replica can hide an earlier one. This module has no I/O.
+//! Decides when a stream reads, and how long a message waits. Messages that are sent at the same time reach a node in
+//! any order, so each waits a moment for those with smaller ids. The busier the log, the longer the wait. A message leaves
+//! only after a quorum read that began after its wait, so no replica can hide an earlier one. This module has no I/O.
 
-use ringwork_chat::{ChatItem, MessageId, SharedItem};
-use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use ringwork_chat::limits::CURSOR_LOOK_BACK_MS;
+use ringwork_chat::{ChatItem, MessageId};
 use ringwork_core::ring::KeyHash;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,14 +12,14 @@ use std::time::Duration;
 const WAIT_MIN: Duration = Duration::from_millis(30);
 const WAIT_PER_MESSAGE: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The messages that wait in memory. Those with larger ids are read again.
+/// The messages whose wait is remembered. Those with larger ids are found by the reads.
 const WAITING_MAX: usize = 100;
 /// The number of sent ids that a stream keeps for deduplication.
 const SHOWN_IDS_MAX: usize = 4096;
-/// How far back a stream rereads, to allow for clock skew.
-const LOOK_BACK_MS: u64 = 2000;
-/// How soon a read looks back after something has happened.
-const LOOK_BACK_WITHIN: Duration = Duration::from_millis(LOOK_BACK_MS);
+/// How soon another read follows one that has found something, for messages that the live feed has missed.
+const FOLLOW_UP_WITHIN: Duration = Duration::from_secs(2);
+/// Both clocks of the node are rounded to milliseconds.
+const ROUNDING_MS: u64 = 2;
 
 /// The time by both clocks of the node.
 #[derive(Clone, Copy)]
@@ -28,109 +28,65 @@ pub(super) struct Now {
     pub(super) wall_ms: u64,
 }
 
-impl Now {
-    fn id_before(self, ms: u64) -> MessageId {
-        MessageId::at_ms(self.wall_ms.saturating_sub(ms))
-    }
-}
-
 pub(super) struct Order {
     start: MessageId,
-    /// No read goes further back: the start, or the largest id evicted from `shown`.
-    read_floor: MessageId,
-    /// Ids up to this one are not sent. This covers messages before the start and most ids evicted from `shown`.
-    floor: MessageId,
-    /// Where the client resumes: see [`Self::advance`].
-    position: MessageId,
-    /// Each with the moment at which its wait began.
-    waiting: BTreeMap<MessageId, (Duration, SharedItem)>,
-    /// Where the next read that looks back begins, and when the last one did.
-    unchecked_from: MessageId,
-    checked_at: Duration,
-    /// Whether anything has happened since then.
-    needs_check: bool,
-    /// Where the first of the degraded reads began, while they last.
-    degraded_from: Option<MessageId>,
-    /// When the last read began.
+    /// Each with the moment at which its wait began. That is negative for a message from before the node's start.
+    waiting: BTreeMap<MessageId, i128>,
+    /// When the last read began, and how long its messages have to have waited.
     read_at: Duration,
+    read_wait: Duration,
+    needs_follow_up: bool,
+    /// After a fault the reader can get a message again. The stream does not repeat those that it remembers.
     shown: BTreeSet<MessageId>,
-    /// The same ids in the order sent, which is the eviction order. The smallest id may belong to a late message that
-    /// two more replicas are about to publish.
+    /// The same ids in the order sent, which is the eviction order.
     shown_in_order: VecDeque<(MessageId, Option<KeyHash>)>,
     /// Their idempotency keys. A replica that runs a send late has the message under a second id for a moment.
     shown_keys: BTreeSet<KeyHash>,
 }
 
+fn micros(time: Duration) -> i128 {
+    time.as_micros() as i128
+}
+
+/// When the wait of a message began: at its sending, or now if its id is ahead of the clock.
+fn waits_since(id: MessageId, now: Now) -> i128 {
+    micros(now.moment) - micros(Duration::from_millis(now.wall_ms.saturating_sub(id.time_ms())))
+}
+
 impl Order {
-    /// Without `after`, the stream has new messages. Repair and handoff also put old ones on the live feed.
-    pub(super) fn new(after: Option<MessageId>, now: Now) -> Self {
-        let start = after.unwrap_or_else(|| now.id_before(LOOK_BACK_MS));
+    /// For a stream that begins after `start`.
+    pub(super) fn new(start: MessageId, now: Now) -> Self {
         Self {
             start,
-            read_floor: start,
-            floor: after.unwrap_or_else(|| now.id_before(CLOCK_AHEAD_MS_MAX)),
-            position: start,
             waiting: BTreeMap::new(),
-            unchecked_from: start,
-            checked_at: now.moment,
-            needs_check: false,
-            degraded_from: None,
             read_at: now.moment,
+            read_wait: WAIT_MIN,
+            needs_follow_up: false,
             shown: BTreeSet::new(),
             shown_in_order: VecDeque::new(),
             shown_keys: BTreeSet::new(),
         }
     }
 
-    pub(super) fn position(&self) -> MessageId {
-        self.position
-    }
-
-    /// Takes a message from the live feed.
-    pub(super) fn hear(&mut self, item: SharedItem, now: Now) {
-        // Handoff and repair can deliver more old messages at once than the feed holds. They come in the order of ids.
-        if self.is_new(&item) {
-            self.check_from(item.id().previous().unwrap_or(MessageId::SMALLEST));
+    /// Takes note of an item of the live feed, or of a page.
+    pub(super) fn hear(&mut self, item: &ChatItem, now: Now) {
+        if item.content().is_none() || self.shown.contains(&item.id()) {
+            return;
         }
-        self.add(item, now);
-        self.trim();
-    }
-
-    /// Messages after this id may have been missed.
-    pub(super) fn check_from(&mut self, id: MessageId) {
-        (self.unchecked_from, self.needs_check) = (self.unchecked_from.min(id), true);
-    }
-
-    /// What degraded reads have covered is read again when they end.
-    pub(super) fn note_read(&mut self, after: MessageId, is_degraded: bool) {
-        match self.degraded_from.take() {
-            earlier if is_degraded => {
-                self.degraded_from = Some(earlier.map_or(after, |from| from.min(after)))
-            }
-            Some(from) => self.check_from(from),
-            None => {}
-        }
-    }
-
-    fn is_new(&self, item: &ChatItem) -> bool {
-        item.content().is_some() && item.id() > self.floor && !self.shown.contains(&item.id())
-    }
-
-    fn add(&mut self, item: SharedItem, now: Now) {
-        if self.is_new(&item) {
-            let age = Duration::from_millis(now.wall_ms.saturating_sub(item.id().time_ms()));
-            self.waiting.entry(item.id()).or_insert((now.moment.saturating_sub(age), item));
-        }
-    }
-
-    fn trim(&mut self) {
-        while self.waiting.len() > WAITING_MAX {
+        self.waiting.entry(item.id()).or_insert(waits_since(item.id(), now));
+        if self.waiting.len() > WAITING_MAX {
             self.waiting.pop_last();
         }
     }
 
+    /// Messages may have been missed.
+    pub(super) fn follow_up(&mut self) {
+        self.needs_follow_up = true;
+    }
+
     fn wait(&self, now: Now) -> Duration {
-        let recent = self.shown.range(now.id_before(WAIT_MAX.as_millis() as u64)..).take(WAITING_MAX).count();
+        let since = MessageId::at_ms(now.wall_ms.saturating_sub(WAIT_MAX.as_millis() as u64));
+        let recent = self.shown.range(since..).take(WAITING_MAX).count();
         (WAIT_MIN + WAIT_PER_MESSAGE * (recent + self.waiting.len()) as u32).min(WAIT_MAX)
     }
 
@@ -138,66 +94,48 @@ impl Order {
     pub(super) fn next_read_at(&self, idle: Duration, now: Now) -> Duration {
         // In a busy log, one read serves many messages.
         let wait = self.wait(now);
-        let first =
-            self.waiting.values().next().map(|(since, _)| (*since + wait).max(self.read_at + wait / 8));
-        let check = self.needs_check.then_some(self.checked_at + LOOK_BACK_WITHIN);
-        first.into_iter().chain(check).fold(self.read_at + idle, Ord::min)
+        let first = self.waiting.values().next().map(|since| {
+            let due = Duration::from_micros(u64::try_from(since + micros(wait)).unwrap_or(0));
+            due.max(self.read_at + wait / 8)
+        });
+        let follow_up = self.needs_follow_up.then_some(self.read_at + FOLLOW_UP_WITHIN);
+        first.into_iter().chain(follow_up).fold(self.read_at + idle, Ord::min)
     }
 
-    /// Returns the id after which to read. Once during the wait of each message that is further back, for late ones
-    /// that the feed has missed.
-    pub(super) fn begin_read(&mut self, now: Now) -> MessageId {
+    /// Returns the time before which messages have waited long enough.
+    pub(super) fn begin_read(&mut self, now: Now) -> u64 {
         self.read_at = now.moment;
-        if now.moment < self.checked_at + self.wait(now) {
-            return self.position.max(self.read_floor);
-        }
-
-        let next = MessageId::at_ms(self.position.time_ms().min(now.wall_ms).saturating_sub(LOOK_BACK_MS));
-        (self.checked_at, self.needs_check) = (now.moment, false);
-        std::mem::replace(&mut self.unchecked_from, next).max(self.read_floor)
+        self.read_wait = self.wait(now);
+        self.needs_follow_up = !self.waiting.is_empty();
+        (now.wall_ms + ROUNDING_MS).saturating_sub(self.read_wait.as_millis() as u64)
     }
 
-    /// Takes a page of that read, which ends at `through` unless it is the last. Returns whether to read the next.
-    /// `send` gets each message whose turn has come, with the position after it.
-    pub(super) fn take_page(
-        &mut self,
-        items: Vec<SharedItem>,
-        through: Option<MessageId>,
-        now: Now,
-        mut send: impl FnMut(SharedItem, MessageId),
-    ) -> bool {
-        items.into_iter().for_each(|item| self.add(item, now));
-
-        let (wait, is_read) = (self.wait(now), |id: &MessageId| through.is_none_or(|through| *id <= through));
-        while let Some(first) = self.waiting.first_entry()
-            && is_read(first.key())
-            && first.get().0 + wait <= self.read_at
-        {
-            let (id, (_, item)) = first.remove_entry();
-            let is_lacking = self.note_shown(&item, now);
-            self.advance(id, now);
-            if is_lacking {
-                send(item, self.position);
-            }
-        }
-
-        self.trim();
-        through.is_some() && !self.waiting.keys().next().is_some_and(is_read)
+    /// Whether a message of that read may leave.
+    pub(super) fn is_due(&self, id: MessageId, now: Now) -> bool {
+        let since = self.waiting.get(&id).copied().unwrap_or_else(|| waits_since(id, now));
+        self.shown.contains(&id) || since + micros(self.read_wait) <= micros(self.read_at)
     }
 
-    /// The position is the largest id that was sent. One from a clock that is ahead would hide the messages of the
-    /// other clocks from a client that resumes, so it counts only until one of those comes.
-    fn advance(&mut self, id: MessageId, now: Now) {
-        let ahead = MessageId::at_ms(now.wall_ms.saturating_add(LOOK_BACK_MS));
-        self.position = match id < ahead && ahead <= self.position {
-            true => self.shown.range(..ahead).next_back().map_or(id, |largest| *largest).max(self.start),
-            false => self.position.max(id),
-        };
-        self.needs_check = true;
+    /// Forgets the messages that this read was for.
+    pub(super) fn end_read(&mut self) {
+        let due = micros(self.read_at) - micros(self.read_wait);
+        self.waiting.retain(|_, since| *since > due);
+    }
+
+    /// The position for a client that can only resume with an id. One from a clock that is ahead would hide the
+    /// messages of the other clocks, so it does not count.
+    pub(super) fn largest_shown(&self, now: Now) -> MessageId {
+        let ahead = MessageId::at_ms(now.wall_ms.saturating_add(CURSOR_LOOK_BACK_MS));
+        self.shown.range(..ahead).next_back().map_or(self.start, |largest| self.start.max(*largest))
     }
 
     /// Returns whether the client lacks the message.
-    fn note_shown(&mut self, item: &ChatItem, now: Now) -> bool {
+    pub(super) fn note_shown(&mut self, item: &ChatItem) -> bool {
+        if !self.shown.insert(item.id()) {
+            return false;
+        }
+        self.needs_follow_up = true;
+
         // The client may have seen the message under an alias, which can also be its start position.
         let is_known = |alias: &MessageId| self.start == *alias || self.shown.contains(alias);
         let (key, has_alias) = match item {
@@ -208,18 +146,12 @@ impl Order {
         };
         let is_repeated = key.is_some_and(|key| !self.shown_keys.insert(key));
 
-        self.shown.insert(item.id());
         self.shown_in_order.push_back((item.id(), key));
         if self.shown_in_order.len() > SHOWN_IDS_MAX
             && let Some((oldest, its_key)) = self.shown_in_order.pop_front()
         {
             self.shown.remove(&oldest);
-            if let Some(key) = its_key {
-                self.shown_keys.remove(&key);
-            }
-            let below = self.shown.first().map_or(oldest, |smallest| oldest.min(*smallest));
-            self.floor = self.floor.max(below);
-            self.read_floor = self.read_floor.max(oldest.min(now.id_before(0))).max(self.floor);
+            its_key.inspect(|key| _ = self.shown_keys.remove(key));
         }
         !has_alias && !is_repeated
     }
@@ -236,75 +168,68 @@ mod tests {
     const IDLE: Duration = Duration::from_secs(15);
 
     fn at(ms: u64) -> Now {
-        Now { moment: Duration::from_millis(ms), wall_ms: ms }
+        Now { moment: Duration::from_millis(ms - BEGIN_MS), wall_ms: ms }
     }
 
-    fn message(ms: u64) -> SharedItem {
+    fn message(ms: u64) -> ChatItem {
         let content = Content { text: "t".into(), from: None };
-        ChatItem::Message { user: "u".into(), id: MessageId::at_ms(ms), content }.into()
+        ChatItem::Message { user: "u".into(), id: MessageId::at_ms(ms), content }
     }
 
     /// A message: the time in its id, when it is stored, and whether the live feed has it.
     type Sent = (u64, u64, bool);
 
-    /// Runs a stream for a minute. Returns the time in each id that it sends, the position after it, and when.
-    fn stream(log: &[Sent]) -> Vec<(u64, u64, u64)> {
-        let (mut order, mut sent) = (Order::new(None, at(BEGIN_MS)), Vec::new());
-        let mut heard_at = std::collections::BTreeMap::<u64, Vec<u64>>::new();
-        for (id, stored, _) in log.iter().filter(|(.., is_heard)| *is_heard) {
-            heard_at.entry(stored.next_multiple_of(10)).or_default().push(*id);
-        }
+    /// Runs a stream for a minute, over a reader that misses nothing. Returns the time in each sent id, and when.
+    fn stream(log: &[Sent]) -> Vec<(u64, u64)> {
+        let mut order = Order::new(MessageId::SMALLEST, at(BEGIN_MS));
+        let mut unread = BTreeMap::from_iter(log.iter().map(|(id, stored, _)| (*id, *stored)));
+        let mut sent = Vec::new();
 
         for ms in (BEGIN_MS..BEGIN_MS + 60_000).step_by(10) {
-            for id in heard_at.remove(&ms).unwrap_or_default() {
-                order.hear(message(id), at(ms));
-            }
+            let heard =
+                log.iter().filter(|(_, stored, is_heard)| *is_heard && stored.next_multiple_of(10) == ms);
+            heard.for_each(|(id, ..)| order.hear(&message(*id), at(ms)));
             if ms > BEGIN_MS && at(ms).moment < order.next_read_at(IDLE, at(ms)) {
                 continue;
             }
 
-            let after = order.begin_read(at(ms));
-            let stored = log.iter().filter(|(id, stored, _)| *stored <= ms && MessageId::at_ms(*id) > after);
-            let stored = Vec::from_iter(stored.map(|(id, ..)| *id).collect::<BTreeSet<_>>());
-            let mut pages = stored.chunks(30).chain([&[][..]]);
-            while let Some(page) = pages.next()
-                && order.take_page(
-                    page.iter().copied().map(message).collect(),
-                    page.last().copied().map(MessageId::at_ms),
-                    at(ms),
-                    |item, position| sent.push((item.id().time_ms(), position.time_ms(), ms)),
-                )
-            {}
+            order.begin_read(at(ms));
+            let mut page =
+                Vec::from_iter(unread.iter().filter(|(_, stored)| **stored <= ms).map(|(id, _)| *id));
+            page.iter().for_each(|id| order.hear(&message(*id), at(ms)));
+            page.truncate(page.iter().take_while(|id| order.is_due(MessageId::at_ms(**id), at(ms))).count());
+            order.end_read();
+
+            for id in page {
+                unread.remove(&id);
+                sent.extend(order.note_shown(&message(id)).then_some((id, ms)));
+            }
         }
         sent
     }
 
     fn ids(log: &[Sent]) -> Vec<u64> {
-        stream(log).into_iter().map(|(id, ..)| id).collect()
+        stream(log).into_iter().map(|(id, _)| id).collect()
     }
 
     #[test]
     fn a_single_message_hardly_waits() {
-        assert_eq!(stream(&[(BEGIN_MS + 500, BEGIN_MS + 501, true)])[0].2, BEGIN_MS + 550);
+        assert_eq!(stream(&[(BEGIN_MS + 500, BEGIN_MS + 501, true)])[0].1, BEGIN_MS + 550);
     }
 
     #[test]
     fn a_message_from_just_before_comes_first() {
-        let [old, before, live] = [BEGIN_MS - 9000, BEGIN_MS - 5, BEGIN_MS + 5];
-        assert_eq!(ids(&[(old, old, false), (before, before, false), (live, live, true)]), [before, live]);
+        let [before, live] = [BEGIN_MS - 5, BEGIN_MS + 5];
+        assert_eq!(ids(&[(before, before, false), (live, live, true)]), [before, live]);
     }
 
     #[test]
-    fn a_late_message_leaves_the_position() {
-        let [older, old, live] = [BEGIN_MS - 60_000, BEGIN_MS - 9000, BEGIN_MS + 100];
-        let sent = stream(&[(older, live + 900, true), (old, old, false), (live, live, true)]);
-        assert_eq!(Vec::from_iter(sent.iter().map(|sent| (sent.0, sent.1))), [(live, live), (older, live)]);
-    }
-
-    #[test]
-    fn a_late_message_is_found_without_the_feed() {
+    fn a_late_message_is_found_soon_without_the_feed() {
         let [late, live] = [BEGIN_MS + 5000, BEGIN_MS + 5100];
-        assert_eq!(ids(&[(late, live + 1500, false), (live, live, true)]), [live, late]);
+        assert_eq!(
+            stream(&[(late, live + 1500, false), (live, live, true)]),
+            [(live, live + 50), (late, live + 2050)]
+        );
 
         let reply = live + 300;
         assert_eq!(
@@ -314,25 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_hides_nothing() {
+    fn a_wrong_clock_holds_nothing_back_and_is_no_position() {
         let [ahead, live] = [BEGIN_MS + 200_000, BEGIN_MS + 900];
-        let sent = stream(&[(ahead, BEGIN_MS + 10, true), (live, live, true)]);
-        assert_eq!(Vec::from_iter(sent.iter().map(|sent| (sent.0, sent.1))), [(ahead, ahead), (live, live)]);
-    }
+        assert_eq!(ids(&[(ahead, BEGIN_MS + 10, true), (live, live, true)]), [ahead, live]);
 
-    #[test]
-    fn late_messages_repeat_nothing_in_a_long_log() {
-        let stored = |number: u64| match number {
-            2500 => 10_000,
-            3000 => 14_500,
-            _ => number,
-        };
-        let log = Vec::from_iter(
-            (2..15_000).step_by(2).map(|number| (BEGIN_MS + number, BEGIN_MS + stored(number), true)),
-        );
-        let mut sent = ids(&log);
-        sent.sort_unstable();
-        assert_eq!(sent, Vec::from_iter(log.iter().map(|(id, ..)| *id)));
+        let mut order = Order::new(MessageId::SMALLEST, at(BEGIN_MS));
+        assert!(order.note_shown(&message(live)) && order.note_shown(&message(ahead)));
+        assert!(!order.note_shown(&message(live)));
+        assert_eq!(order.largest_shown(at(live)), MessageId::at_ms(live));
     }
 
     proptest! {
