@@ -384,7 +384,7 @@ async fn page_forward(
         return Box::pin(page_between(state, user, reader.position(), before, limit, bounds)).await;
     }
 
-    let wanted = Wanted::at(now_ms, limit, polling::is_recorded(state));
+    let wanted = Wanted::at(now_ms, limit, state.core.records_late_messages());
     let (poll, degraded) = polling::poll(state, user, reader, wanted, bounds).await?;
     let polled = poll.finish(|_| true);
 

@@ -3,7 +3,7 @@
 
 mod order;
 
-use super::messages::polling::{is_recorded, poll};
+use super::messages::polling::poll;
 use super::messages::visitors::reader_of;
 use super::messages::written::{Calendar, mark_late, push_message};
 use super::messages::{Bounds, chat, stream_start, watch_user};
@@ -136,7 +136,8 @@ impl Stream {
     async fn read(&mut self) -> Option<Polled> {
         let begun = now(&self.state);
         let due_before_ms = self.order.begin_read(begun);
-        let mut wanted = Wanted::at(begun.wall_ms, PAGE_MESSAGES_DEFAULT, is_recorded(&self.state));
+        let mut wanted =
+            Wanted::at(begun.wall_ms, PAGE_MESSAGES_DEFAULT, self.state.core.records_late_messages());
         if wanted.is_recorded {
             // The replicas record what still arrives below the sent messages, so the position need not list these.
             wanted.horizon_ms = due_before_ms;
@@ -183,7 +184,7 @@ impl Stream {
 
         // Members of earlier releases accept only ids.
         let position = match polled.plain_position {
-            _ if !is_recorded(&self.state) => self.order.largest_shown(now).to_string(),
+            _ if !self.state.core.records_late_messages() => self.order.largest_shown(now).to_string(),
             Some(id) => id.to_string(),
             None => cursor(polled.reader.position()),
         };

@@ -14,6 +14,7 @@ use crate::page::{PageQuery, PageReply};
 use crate::shared::SharedItem;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -110,7 +111,9 @@ impl Position {
 
     /// Whether a delete mark at this id may cover messages that the reader has not seen.
     pub(crate) fn lacks_through(&self, mark: MessageId) -> bool {
-        self.after < Some(mark) && !self.seen.contains(&hash(&mark))
+        // A reader often deletes up to the last message that it has read. But below a message from the future, others
+        // go on arriving.
+        self.after < Some(mark) && (self.progress.has_seen_future || !self.seen.contains(&hash(&mark)))
     }
 
     /// Notes that the ids after this one have to be read again.
@@ -146,7 +149,9 @@ impl Position {
     pub fn advance(&self, page: PageReply, limit: u16, now_ms: u64) -> Step {
         let settling = Settling { horizon_ms: now_ms.saturating_sub(CURSOR_LOOK_BACK_MS), below: None };
         let mut room = 0..limit;
-        self.clone().advance_while(page, settling, |_| room.next().is_some())
+        let mut step = self.clone().advance_while(page, settling, |_| room.next().is_some());
+        step.position.progress.has_seen_future = self.progress.has_seen_future;
+        step
     }
 
     /// The same, up to the first new message that the reader does not `take`.
@@ -178,6 +183,10 @@ impl Position {
         if page.more && !cut {
             settled = settled.max(Some(page.covered.through).filter(is_settled));
         }
+
+        let present_ms = settling.horizon_ms.saturating_add(CURSOR_LOOK_BACK_MS + CLOCK_DIFFERENCE_MS_MAX);
+        self.progress.has_seen_future &= cut || page.more;
+        self.progress.has_seen_future |= passed.last().is_some_and(|id| id.time_ms() > present_ms);
 
         self.look_back_from(settled, &passed);
         if self.after > settled && !self.after.as_ref().is_some_and(is_promised) {

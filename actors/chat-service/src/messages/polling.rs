@@ -4,17 +4,11 @@
 use super::{Bounds, Page, chat, read_page};
 use futures_util::future::join_all;
 use ringwork_chat::internal::{Poll, Quorum, Reader, Wanted};
-use ringwork_core::internal::features::LATE_MESSAGES;
 use ringwork_http::front::{AppState, Problem};
 use std::time::Duration;
 
 /// A replica that takes longer is left out. Its late messages are found by a later step, or at other replicas.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// Whether all members record late messages.
-pub(crate) fn is_recorded(state: &AppState) -> bool {
-    state.core.metadata.is_active(LATE_MESSAGES)
-}
 
 /// Returns the step, ready to be finished, and whether its page was degraded.
 pub(crate) async fn poll(

@@ -10,6 +10,7 @@ use ringwork_core::limits::N_VAL_MAX;
 const MAGIC: [u8; 5] = *b"\xf1late";
 const IS_WEAK: u8 = 1;
 const HAS_REWIND: u8 = 2;
+const HAS_SEEN_FUTURE: u8 = 4;
 const REWIND_WORDS: usize = 3;
 const SHOWN_MAX: usize = 64;
 /// The most words that a cursor has besides its hashes.
@@ -28,6 +29,8 @@ pub(crate) struct Progress {
     shown: Vec<u64>,
     /// Some ids were passed with less than a majority of the replicas, so all of them have to be asked.
     pub(crate) is_weak: bool,
+    /// One of the messages that the cursor remembers had an id from the future when it was shown.
+    pub(crate) has_seen_future: bool,
     /// The ids after this one were passed without a promise, and have to be read again.
     pub(crate) rewind: Option<MessageId>,
 }
@@ -78,7 +81,10 @@ impl Progress {
             return Vec::new();
         }
 
-        let flags = if self.is_weak { IS_WEAK } else { 0 } | self.rewind.map_or(0, |_| HAS_REWIND);
+        let flag = |is_set, bit| if is_set { bit } else { 0 };
+        let flags = flag(self.is_weak, IS_WEAK)
+            | flag(self.rewind.is_some(), HAS_REWIND)
+            | flag(self.has_seen_future, HAS_SEEN_FUTURE);
         let mut bytes = [&MAGIC[..], &[flags, self.arrivals.len() as u8, self.shown.len() as u8]].concat();
         bytes.extend(self.rewind.iter().flat_map(|id| id.0.into_iter().chain([0; 4])));
 
@@ -103,6 +109,7 @@ impl Progress {
             arrivals: arrivals.iter().copied().map(Arrival).collect(),
             shown: shown.to_vec(),
             is_weak: flags & IS_WEAK != 0,
+            has_seen_future: flags & HAS_SEEN_FUTURE != 0,
             rewind: rewind.first_chunk().copied().map(MessageId),
         };
         Some((progress, rest))

@@ -161,6 +161,20 @@ fn a_reader_behind_the_mark_is_told_once_and_late_rows_go_with_their_messages() 
 }
 
 #[test]
+fn a_mark_at_a_message_that_was_read_is_a_gap_only_if_that_was_from_the_future() {
+    for (ahead_ms, is_gap) in [(0, false), (60_000, true)] {
+        let mut replicas = Replicas::new();
+        let mut reader = Reader::at_start();
+        let read = id_at(replicas.now_ms + ahead_ms);
+        replicas.store(read, &[0, 1, 2]);
+        assert_eq!(replicas.ids(&mut reader, &[0, 1]), [read]);
+
+        (0..3).for_each(|replica| _ = replicas.at(replica).merge(mark(USER, read)));
+        assert_eq!(replicas.poll(&mut reader, &[0, 1], 100).deleted_through.is_some(), is_gap);
+    }
+}
+
+#[test]
 fn late_rows_move_to_the_next_owner_but_to_no_other_replica() {
     let mut replicas = Replicas::new();
     replicas.store(id_at(1), &[0]);

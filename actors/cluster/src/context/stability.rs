@@ -8,7 +8,7 @@ use ringwork_core::ids::NodeId;
 use ringwork_core::internal::Horizon;
 use ringwork_core::internal::confirmed::ConfirmedClock;
 use ringwork_core::internal::copies::Step;
-use ringwork_core::internal::features::STABLE_TIME;
+use ringwork_core::internal::features::{LATE_MESSAGES, STABLE_TIME};
 use ringwork_core::internal::stability::{Stability, round_interval_ms};
 use ringwork_core::module::store::StoreError;
 use ringwork_core::mutant::{Mutant, planted};
@@ -17,7 +17,7 @@ use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 const KEY: &str = "stability";
@@ -76,6 +76,7 @@ pub struct Times {
     confirmed_ms: AtomicU64,
     stable_ms: AtomicU64,
     earlier_run_ms: AtomicU64,
+    had_earlier_release: AtomicBool,
     /// `None` until the node has opened its store.
     state: Mutex<Option<State>>,
     pub(crate) comparisons: Mutex<Comparisons>,
@@ -196,6 +197,7 @@ impl Times {
 
         times.confirmed_ms.store(row.confirmed_ms.unwrap_or(0), Ordering::Relaxed);
         times.stable_ms.store(row.stability.stable_ms, Ordering::Relaxed);
+        times.had_earlier_release.store(row.stability.has_clock_expiry, Ordering::Relaxed);
         Some(result)
     }
 
@@ -267,6 +269,14 @@ impl Times {
 }
 
 impl NodeCore {
+    /// Whether all members record late chat messages. A node that has just started does not know the features of those
+    /// that are down, so it goes by what it has stored.
+    #[doc(hidden)]
+    pub fn records_late_messages(&self) -> bool {
+        !self.modules.times.had_earlier_release.load(Ordering::Relaxed)
+            || self.metadata.is_active(LATE_MESSAGES)
+    }
+
     /// The times by which this node may destroy data. They are up to a second old.
     #[doc(hidden)]
     pub fn horizon(&self) -> Horizon {

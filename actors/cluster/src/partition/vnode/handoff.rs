@@ -7,6 +7,7 @@ use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
 use actix::{ActorContext, Handler};
 use bytes::Bytes;
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
 use ringwork_core::internal::features::LATE_MESSAGES;
@@ -94,8 +95,14 @@ pub(crate) fn encode_item<I: Item>(item: &I) -> Option<Bytes> {
 
 /// Whether a new owner understands [`Vnode::OWNER_ROWS`]. An earlier release would store them as items.
 pub(crate) fn moves_owner_rows(node: &NodeCore) -> bool {
-    let members = Vec::from_iter(node.ring.load().state().members().map(|(member, _)| member));
-    node.metadata.current().lacking(LATE_MESSAGES, &members).is_empty() && !planted(Mutant::LeaveLateRows)
+    let view = node.ring.load();
+    let metadata = node.metadata.current();
+    let members = Vec::from_iter(view.state().members().map(|(member, _)| member));
+
+    // After a start, the features of a member that is down are unknown. But that one receives nothing.
+    let is_absent =
+        |member| view.availability(member) == Availability::Down && metadata.said(member).is_none();
+    metadata.lacking(LATE_MESSAGES, &members).into_iter().all(is_absent) && !planted(Mutant::LeaveLateRows)
 }
 
 type Fold<V> = fn(&Snapshot, &KeyRange, VisitItem<'_, <V as Vnode>::Item>) -> Result<(), <V as Vnode>::Error>;
