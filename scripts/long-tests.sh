@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
-  scripts/sim.sh --seeds 500 --history links
+  for history in links readers deletions; do scripts/sim.sh --seeds 500 --history "$history"; done
   for history in undelete rollback; do scripts/sim.sh --seeds 100 --history "$history"; done
   scripts/sim.sh
   scripts/sim.sh --mutants
@@ -47,6 +47,7 @@ if [ $# -eq 0 ]; then
   cargo build --release --features entities --bin ringwork --example shop --example bank --example notes
   tests/drills/availability.py "$release/examples/notes"
   tests/drills/contention.py "$release/ringwork"
+  tests/manual/event_source.py "$release/ringwork"
   (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
   tests/drills/method.py "$release/ledger"
   tests/drills/deploy.py "$release/ledger"

@@ -9,6 +9,7 @@ mod of_kv;
 mod paused_queries;
 mod pipelines;
 mod recovery;
+mod time;
 
 use crate::services::chat::ChatService;
 use futures_util::FutureExt;
@@ -78,6 +79,8 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "late-copies" => lagging_replicas::late_copies(seed),
         "slow-fallback" => lagging_replicas::slow_fallback(seed),
         "paused-queries" => paused_queries::run(seed),
+        "readers" => time::readers::run(seed, readable),
+        "deletions" => time::deletions::run(seed, readable),
         "undelete" => recovery::run(seed, false),
         "rollback" => recovery::run(seed, true),
         "missing-parts" => lagging_replicas::missing_parts(seed),

@@ -68,6 +68,8 @@ fn wanted() -> Result<Option<Wanted>, String> {
                     "slow-fallback",
                     "missing-parts",
                     "paused-queries",
+                    "readers",
+                    "deletions",
                     "undelete",
                     "rollback",
                 ],

@@ -1,9 +1,9 @@
 //! Chat, called through its real HTTP routes, but without sockets.
 
-use actix_web::dev::{Service as _, ServiceResponse};
+use actix_web::dev::Service as _;
 use actix_web::http::Method;
 use actix_web::test::TestRequest;
-use actix_web::{App, web};
+use actix_web::{App, HttpResponse, web};
 use ringwork::chat::{Chat, ChatConfig};
 use ringwork::front::{AppState, admit};
 use ringwork::server::app_state;
@@ -38,22 +38,12 @@ impl Service for ChatService {
     }
 
     fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
-        let (state, closing) = state_of(node);
+        let routes = routes_of(node);
         Box::pin(async move {
-            let app = App::new()
-                .app_data(state)
-                .wrap(actix_web::middleware::from_fn(admit))
-                .configure(ringwork::services::chat::routes);
-            let app = actix_web::test::init_service(app).await;
-            let app = Rc::new(app);
+            let routes = routes.await;
             let call = move |request: TestRequest| -> Later<(u16, Value)> {
-                let (app, _open) = (app.clone(), closing.clone());
-                Box::pin(async move {
-                    match app.call(request.to_request()).await {
-                        Ok(response) => read(response.map_into_boxed_body()).await,
-                        Err(error) => (500, Value::String(error.to_string())),
-                    }
-                })
+                let response = routes(request);
+                Box::pin(async move { read(response.await).await })
             };
             Rc::new(ChatFace(Rc::new(call))) as Rc<dyn ServiceClient>
         })
@@ -90,7 +80,31 @@ pub fn state_of(node: &Node) -> (web::Data<AppState>, watch::Sender<bool>) {
     (web::Data::new(state), closing)
 }
 
-async fn read(response: ServiceResponse) -> (u16, Value) {
+/// Answers requests as the node's HTTP server does.
+pub type Routes = Rc<dyn Fn(TestRequest) -> Later<HttpResponse>>;
+
+pub fn routes_of(node: &Node) -> Later<Routes> {
+    let (state, closing) = state_of(node);
+    Box::pin(async move {
+        let app = App::new()
+            .app_data(state)
+            .wrap(actix_web::middleware::from_fn(admit))
+            .configure(ringwork::services::chat::routes);
+        let app = Rc::new(actix_web::test::init_service(app).await);
+
+        Rc::new(move |request: TestRequest| -> Later<HttpResponse> {
+            let (app, _open) = (app.clone(), closing.clone());
+            Box::pin(async move {
+                match app.call(request.to_request()).await {
+                    Ok(response) => response.map_into_boxed_body().into(),
+                    Err(error) => HttpResponse::InternalServerError().json(error.to_string()),
+                }
+            })
+        }) as Routes
+    })
+}
+
+pub async fn read(response: HttpResponse) -> (u16, Value) {
     let status = response.status().as_u16();
     let body = actix_web::body::to_bytes(response.into_body()).await.unwrap_or_default();
     (status, serde_json::from_slice(&body).unwrap_or_default())

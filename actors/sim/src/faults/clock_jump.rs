@@ -1,4 +1,4 @@
-//! A wall clock is set forward or back: by up to ten minutes, or by an hour, as with a wrong time zone.
+//! A wall clock is set forward or back: by up to ten minutes, by an hour, as with a wrong time zone, or by years.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
@@ -6,6 +6,7 @@ use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 
 const HOUR_MS: i64 = 3_600_000;
+const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 struct ClockJump;
 
@@ -27,6 +28,7 @@ impl Fault for ClockJump {
             let skew_ms = match draw.below(8) {
                 0 => HOUR_MS,
                 1 => -HOUR_MS,
+                2 => YEAR_MS * [-2, 1, 10][draw.below(3) as usize],
                 _ => draw.below(1_200_001) as i64 - 600_000,
             };
             world.note(&format!("the clock of n{number} is set {skew_ms} ms wrong"));

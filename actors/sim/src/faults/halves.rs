@@ -1,6 +1,6 @@
 //! The nodes are split into two groups that cannot reach each other.
 
-use super::{Evidence, Fault, Happening, Kind, between};
+use super::{Evidence, Fault, Happening, Kind, duration_of_cut};
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
@@ -43,7 +43,7 @@ impl Fault for Halves {
                 }
             }
 
-            world.while_faults(between(draw, 200, 12_000)).await;
+            world.while_faults(duration_of_cut(draw)).await;
 
             world.note(&format!("{side:?} are together with the others again"));
             for (one, other) in pairs() {

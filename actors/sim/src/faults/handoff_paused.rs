@@ -29,7 +29,7 @@ impl Fault for HandoffPaused {
             world.note("all transfers rest");
             world.count("pauses of transfers");
             set_paused(world, true);
-            world.while_faults(between(draw, 2000, 15_000)).await;
+            world.while_faults(between(draw, 2000, 40_000)).await;
             set_paused(world, false);
             world.note("transfers go on");
             true

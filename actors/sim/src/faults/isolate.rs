@@ -1,6 +1,6 @@
 //! One node is cut off from all others, in both directions or in one.
 
-use super::{Evidence, Fault, Happening, Kind, between};
+use super::{Evidence, Fault, Happening, Kind, duration_of_cut};
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
@@ -35,7 +35,7 @@ impl Fault for Isolate {
                     network.cut(other, number);
                 }
             }
-            world.while_faults(between(draw, 200, 12_000)).await;
+            world.while_faults(duration_of_cut(draw)).await;
             world.note(&format!("n{number} is reachable again"));
             for other in others() {
                 network.mend(number, other);

@@ -1,5 +1,4 @@
-//! A node is away for long. If the module has forgotten deletions meanwhile, the node must refuse to serve, and the
-//! supervisor rebuilds it.
+//! A node is away for longer than the tombstones of a run are kept.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
