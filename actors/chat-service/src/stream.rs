@@ -149,7 +149,7 @@ impl Stream {
             poll(&self.state, &self.user, self.reader.clone(), wanted, bounds).await.ok()?;
 
         let ended = now(&self.state);
-        poll.page_items().iter().for_each(|item| self.order.hear(item, ended));
+        poll.new_items().for_each(|item| self.order.hear(item, ended));
         let polled = poll.finish(|item| self.order.is_due(item.id(), ended));
         self.order.end_read();
 
@@ -169,6 +169,7 @@ impl Stream {
         }
 
         let now = now(&self.state);
+        let is_recorded = self.state.core.records_late_messages();
         let mut calendar = Calendar::new();
         for (number, item) in polled.items.iter().enumerate() {
             let mut json = Vec::new();
@@ -178,13 +179,19 @@ impl Stream {
             if number < polled.late_count {
                 mark_late(&mut json);
             }
-            piece = Some(next_block(&mut piece).id(item.id()).json(&json));
-            self.resumes_at = item.id().to_string();
+
+            // The connection can break after any block. Without an `id:`, the client keeps its earlier position.
+            let mut block = next_block(&mut piece);
+            if !is_recorded || polled.reader.can_resume_after(item.id()) {
+                self.resumes_at = item.id().to_string();
+                block = block.id(&self.resumes_at);
+            }
+            piece = Some(block.json(&json));
         }
 
         // Members of earlier releases accept only ids.
         let position = match polled.plain_position {
-            _ if !self.state.core.records_late_messages() => self.order.largest_shown(now).to_string(),
+            _ if !is_recorded => self.order.largest_shown(now).to_string(),
             Some(id) => id.to_string(),
             None => cursor(polled.reader.position()),
         };

@@ -116,6 +116,8 @@ pub struct Kv {
     pub(crate) config: KvConfig,
     /// Tombstones that this vnode has written and must remove later.
     pub(crate) burials: Burials,
+    /// The wall clock of the present turn; 0 if the vnode is not told.
+    pub(crate) now_ms: u64,
     /// Whether the keyspace has had no object yet.
     is_new: bool,
     /// Whether it does updates that another vnode was asked for, as earlier releases do. Only tests set this.
@@ -443,6 +445,7 @@ impl Vnode for Kv {
             store,
             config: config.clone(),
             burials: Burials::default(),
+            now_ms: 0,
             is_new,
             repeats_updates: mutant::runs_twice(),
         })
@@ -559,6 +562,11 @@ impl Vnode for Kv {
         keys.into_iter().for_each(|key| self.store.remove(key));
         (self.burials, self.is_new) = (Burials::default(), true);
         Ok(())
+    }
+
+    #[inline]
+    fn note_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), KvError> {
@@ -693,7 +701,7 @@ impl Kv {
         if !object.is_dead() {
             return Ok(false);
         }
-        let horizon_ms = rows::horizon_ms(&self.store)?;
+        let horizon_ms = self.horizon_ms()?;
         Ok(horizon_ms > 0 && object.latest().milliseconds() <= horizon_ms)
     }
 }

@@ -165,11 +165,21 @@ impl Kv {
         Ok(more)
     }
 
+    /// The time up to which dead objects are forgotten. One in the future is left from a clock that was ahead, and would
+    /// swallow every new tombstone.
+    pub(crate) fn horizon_ms(&self) -> Result<u64, KvError> {
+        let stored_ms = rows::horizon_ms(&self.store)?;
+        Ok(if self.now_ms > 0 && stored_ms >= self.now_ms { 0 } else { stored_ms })
+    }
+
     fn forget(&mut self, turn: &mut Turn<'_, Self>) -> Result<bool, KvError> {
         let keep_ms = ms(self.config.tombstone_keep);
         let step_ms = (keep_ms / HORIZON_STEPS).max(1);
         let target_ms = turn.stable_ms().saturating_sub(keep_ms) / step_ms * step_ms;
-        let horizon_ms = rows::horizon_ms(&self.store)?;
+        let horizon_ms = self.horizon_ms()?;
+        if horizon_ms != rows::horizon_ms(&self.store)? {
+            rows::set_horizon(&self.store, horizon_ms);
+        }
         if target_ms <= horizon_ms {
             return Ok(false);
         }

@@ -176,11 +176,14 @@ impl Tail<'_> {
             return Ok(());
         }
 
-        let id = event.last_id.as_deref().filter(|id| !id.is_empty());
+        // The `id:` of an event is a position, which need not be that of its message.
+        let message = serde_json::from_str::<Value>(&event.data);
+        let own_id = message.as_ref().ok().and_then(|message| message["id"].as_str());
+        let id = own_id.or(event.last_id.as_deref()).filter(|id| !id.is_empty());
         if id.is_some_and(|id| !self.recent.insert(id)) {
             return Ok(());
         }
-        match serde_json::from_str::<Value>(&event.data) {
+        match message {
             Ok(message) => {
                 let line = if self.json { json_line(&message) } else { message_line(&message) };
                 write_line(self.output, &line)?;

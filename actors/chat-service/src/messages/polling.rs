@@ -14,11 +14,12 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) async fn poll(
     state: &AppState,
     user: &str,
-    reader: Reader,
+    mut reader: Reader,
     wanted: Wanted,
     bounds: Bounds,
 ) -> Result<(Poll, bool), Problem> {
     let chat = chat(state)?;
+    reader.enter(state.core.linked_cluster());
     let Page { page, degraded } = read_page(state, wanted.query(&reader, user), bounds).await?;
 
     let defaults = chat.quorum_defaults();

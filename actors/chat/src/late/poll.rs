@@ -18,6 +18,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::limits::N_VAL_MAX;
 use ringwork_core::mutant::{Mutant, planted};
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 /// Where a reader stands.
 #[derive(Clone, Debug)]
@@ -62,6 +63,19 @@ impl Reader {
         Self { has_only_id: true, ..Self::resumed(position) }
     }
 
+    /// Notes the cluster in which it reads, if that has links. A message that is late in one cluster may be on time in
+    /// the other, so a reader that comes from there begins again.
+    #[inline]
+    pub fn enter(&mut self, cluster: Option<NonZeroU64>) {
+        if cluster.is_none() {
+            return;
+        }
+        if self.position.progress.cluster.is_some_and(|own| Some(own) != cluster) {
+            *self = Self { has_only_id: false, ..Self::at_start() };
+        }
+        self.position.progress.cluster = cluster;
+    }
+
     /// Its position.
     pub fn position(&self) -> &Position {
         &self.position
@@ -75,6 +89,11 @@ impl Reader {
     /// Its position, to be written as a cursor.
     pub fn into_position(self) -> Position {
         self.position
+    }
+
+    /// Whether it would miss nothing if it went on with only the id of this message, which it has got.
+    pub fn can_resume_after(&self, id: MessageId) -> bool {
+        Some(id) <= self.position.passed() && !self.has_to_rewind()
     }
 
     /// Whether it has passed ids in a degraded read, and has not gone back yet.
@@ -236,9 +255,9 @@ impl Poll {
         });
     }
 
-    /// The messages of the page, also those that the reader has seen.
-    pub fn page_items(&self) -> &[SharedItem] {
-        &self.page.items
+    /// The messages of the page that the reader has not seen.
+    pub fn new_items(&self) -> impl Iterator<Item = &SharedItem> {
+        self.page.items.iter().filter(|item| !self.reader.position.has_seen(item))
     }
 
     /// Whether the replicas have to be asked for late messages.

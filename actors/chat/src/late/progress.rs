@@ -5,16 +5,18 @@ use super::Arrival;
 use crate::cursor::hash;
 use crate::id::MessageId;
 use ringwork_core::limits::N_VAL_MAX;
+use std::num::NonZeroU64;
 
 /// The first five bytes of the first word. The flags and the two counts follow.
 const MAGIC: [u8; 5] = *b"\xf1late";
 const IS_WEAK: u8 = 1;
 const HAS_REWIND: u8 = 2;
 const HAS_SEEN_FUTURE: u8 = 4;
+const HAS_CLUSTER: u8 = 8;
 const REWIND_WORDS: usize = 3;
 const SHOWN_MAX: usize = 64;
 /// The most words that a cursor has besides its hashes.
-pub(crate) const WORDS_MAX: usize = 1 + REWIND_WORDS + N_VAL_MAX + SHOWN_MAX;
+pub(crate) const WORDS_MAX: usize = 2 + REWIND_WORDS + N_VAL_MAX + SHOWN_MAX;
 
 /// One bit for each replica, in the order of the preference list.
 pub(crate) type Replicas = u16;
@@ -33,6 +35,8 @@ pub(crate) struct Progress {
     pub(crate) has_seen_future: bool,
     /// The ids after this one were passed without a promise, and have to be read again.
     pub(crate) rewind: Option<MessageId>,
+    /// The cluster whose replicas have made the promises, if it has a link to another one.
+    pub(crate) cluster: Option<NonZeroU64>,
 }
 
 fn short_hash(id: &MessageId) -> u64 {
@@ -59,6 +63,7 @@ impl Progress {
             && self.shown.is_empty()
             && !self.is_weak
             && self.rewind.is_none()
+            && self.cluster.is_none()
     }
 
     /// Forgets a message that was shown, and returns the replicas that were known to have it.
@@ -84,9 +89,11 @@ impl Progress {
         let flag = |is_set, bit| if is_set { bit } else { 0 };
         let flags = flag(self.is_weak, IS_WEAK)
             | flag(self.rewind.is_some(), HAS_REWIND)
-            | flag(self.has_seen_future, HAS_SEEN_FUTURE);
+            | flag(self.has_seen_future, HAS_SEEN_FUTURE)
+            | flag(self.cluster.is_some(), HAS_CLUSTER);
         let mut bytes = [&MAGIC[..], &[flags, self.arrivals.len() as u8, self.shown.len() as u8]].concat();
         bytes.extend(self.rewind.iter().flat_map(|id| id.0.into_iter().chain([0; 4])));
+        bytes.extend(self.cluster.iter().flat_map(|cluster| cluster.get().to_be_bytes()));
 
         let head = bytes.as_chunks::<8>().0.iter().map(|word| u64::from_be_bytes(*word));
         head.chain(self.arrivals.iter().map(|arrival| arrival.0)).chain(self.shown.iter().copied()).collect()
@@ -101,6 +108,7 @@ impl Progress {
         }
 
         let (rewind, rest) = rest.split_at_checked(if flags & HAS_REWIND == 0 { 0 } else { REWIND_WORDS })?;
+        let (cluster, rest) = rest.split_at_checked((flags & HAS_CLUSTER != 0).into())?;
         let (arrivals, rest) = rest.split_at_checked(arrivals.into())?;
         let (shown, rest) = rest.split_at_checked(shown.into())?;
         let rewind = Vec::from_iter(rewind.iter().flat_map(|word| word.to_be_bytes()));
@@ -111,6 +119,7 @@ impl Progress {
             is_weak: flags & IS_WEAK != 0,
             has_seen_future: flags & HAS_SEEN_FUTURE != 0,
             rewind: rewind.first_chunk().copied().map(MessageId),
+            cluster: cluster.first().copied().and_then(NonZeroU64::new),
         };
         Some((progress, rest))
     }

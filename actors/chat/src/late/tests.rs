@@ -175,6 +175,18 @@ fn a_mark_at_a_message_that_was_read_is_a_gap_only_if_that_was_from_the_future()
 }
 
 #[test]
+fn a_reader_that_comes_from_a_linked_cluster_begins_again() {
+    let mut replicas = Replicas::new();
+    let id = replicas.send(&[0, 1, 2]);
+    let mut reader = Reader::at_start();
+
+    for (cluster, expected) in [(1, vec![id]), (1, vec![]), (0, vec![]), (2, vec![id])] {
+        reader.enter(std::num::NonZeroU64::new(cluster));
+        assert_eq!(replicas.ids(&mut reader, &[0, 1]), expected);
+    }
+}
+
+#[test]
 fn late_rows_move_to_the_next_owner_but_to_no_other_replica() {
     let mut replicas = Replicas::new();
     replicas.store(id_at(1), &[0]);

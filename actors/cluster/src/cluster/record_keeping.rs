@@ -6,6 +6,7 @@ use crate::context::condition::{self, Condition};
 use crate::context::losses;
 use crate::context::metadata::change_here;
 use crate::context::node_core::{Ending, NodeCore};
+use crate::context::stability::admitted;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
@@ -29,6 +30,7 @@ pub async fn run(node: Weak<NodeCore>) {
         }
 
         if !node.is_outside() {
+            raise_retention(&node).await;
             update(&node, &mut compared).await;
             losses::examine(&node, &Vec::from_iter(losses::missing_here(&node).into_keys())).await;
             condition::has_caught_up(&node);
@@ -38,6 +40,28 @@ pub async fn run(node: Weak<NodeCore>) {
         let pause = node.ticker.until_next(if is_raising { RAISING_INTERVAL } else { IDLE_INTERVAL });
         drop(node);
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Stops the others from deleting what this node wants to keep. That cannot wait for the claimant or an absent member.
+async fn raise_retention(node: &NodeCore) {
+    let own = node.record().own.retention.clone();
+    let raised = move |recorded: &Retention| {
+        let mut raised = most_careful([recorded, &own].into_iter().map(Some));
+        raised.retain(|setting, _| recorded.contains_key(setting));
+        (raised != *recorded).then_some(raised)
+    };
+    let is_member = admitted(node.ring.load().state()).any(|member| member == node.id);
+    if !is_member || raised(&node.record().current().retention).is_none() {
+        return;
+    }
+
+    let changed = change_here(node, move |metadata, at| {
+        let raised = raised(&Record::of(metadata).unwrap_or_default().retention);
+        raised.map_or(Ok(()), |raised| cluster_record::put(metadata, RETENTION_KEY, &raised, at))
+    });
+    if let Some(refusal) = changed.await.err().filter(|_| !node.is_stopping()) {
+        tracing::warn!(%refusal, "cannot record this node's retention");
     }
 }
 

@@ -109,6 +109,8 @@ async fn complete(node: &NodeCore, step: Step) -> bool {
         Phase::Confirm => {
             is_at_rest() && Times::confirm(node, step.time_ms) && node.storage.barrier(true).await.is_ok()
         }
+        // After a restart the node may run modules that the round has not covered.
+        Phase::Done if !is_of_this_run(node, step) => false,
         Phase::Done => {
             Times::stabilize(node, step.time_ms);
             true
@@ -116,18 +118,21 @@ async fn complete(node: &NodeCore, step: Step) -> bool {
     }
 }
 
+fn is_of_this_run(node: &NodeCore, step: Step) -> bool {
+    locked(&node.modules.times.comparisons).round == Some((step.time_ms, step.stamp))
+}
+
 /// Whether all services have compared their replicas since the first call with this step, which asks them to.
 fn has_compared(node: &NodeCore, step: Step) -> bool {
+    let mut comparisons = locked(&node.modules.times.comparisons);
+    let round = Some((step.time_ms, step.stamp));
+    let is_new = std::mem::replace(&mut comparisons.round, round) != round;
+
     // A node that has always been alone keeps no hash trees.
     if !node.ring.load().state().was_ever_shared() {
         return true;
     }
-
-    let mut comparisons = locked(&node.modules.times.comparisons);
-    let round = Some((step.time_ms, step.stamp));
-    if std::mem::replace(&mut comparisons.round, round) != round {
-        comparisons.wanted += 1;
-    }
+    comparisons.wanted += u64::from(is_new);
 
     let started = node.started.load();
     let is_done = |service| comparisons.done.get(service) == Some(&comparisons.wanted);

@@ -4,18 +4,20 @@
 
 use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::{Before, ClusterState, Status};
-use ringwork_core::ids::NodeId;
+use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::internal::Horizon;
-use ringwork_core::internal::confirmed::ConfirmedClock;
+use ringwork_core::internal::confirmed::{ConfirmedClock, JUMP_MS_MAX};
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::features::{LATE_MESSAGES, STABLE_TIME};
 use ringwork_core::internal::stability::{Stability, round_interval_ms};
 use ringwork_core::module::store::StoreError;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::replication::directory::Directory;
 use ringwork_core::wire::Wire;
 use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,13 +43,18 @@ pub struct TombstonesKept {
 #[derive(Serialize, Deserialize)]
 pub struct Forgotten {
     confirmed_ms: u64,
+    era: u32,
     forgotten_ms: u64,
+    /// The sender's run, unless tombstones there may have expired by a clock.
+    pub waiting_run: Option<Boot>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Row {
     stability: Stability,
     confirmed_ms: Option<u64>,
+    /// The modules for which the stable time holds.
+    modules: BTreeSet<String>,
 }
 
 impl Wire for Row {}
@@ -77,6 +84,7 @@ pub struct Times {
     stable_ms: AtomicU64,
     earlier_run_ms: AtomicU64,
     had_earlier_release: AtomicBool,
+    linked_cluster: AtomicU64,
     /// `None` until the node has opened its store.
     state: Mutex<Option<State>>,
     pub(crate) comparisons: Mutex<Comparisons>,
@@ -128,7 +136,18 @@ impl Times {
         };
         let cluster = node.ring.load().state().cluster();
         let of_earlier_release = Stability { has_clock_expiry: knows_uptime, ..Stability::new(cluster) };
-        let mut row = stored.clone().unwrap_or(Row { stability: of_earlier_release, confirmed_ms: None });
+        let mut row = stored.clone().unwrap_or(Row {
+            stability: of_earlier_release,
+            confirmed_ms: None,
+            modules: BTreeSet::new(),
+        });
+
+        // The rounds have not covered a module that was switched off.
+        let modules = BTreeSet::from_iter(node.record().own.program.modules.iter().cloned());
+        if !modules.is_subset(&row.modules) {
+            row.stability.stable_ms = 0;
+        }
+        row.modules = modules;
 
         // The last run may have kept its tombstones for longer.
         row.stability.stabilize(row.stability.stable_ms, kept.on_disk.map(milliseconds));
@@ -145,10 +164,16 @@ impl Times {
         let view = node.ring.load_full();
         let members = Vec::from_iter(admitted(view.state()));
         let majority = node.cluster_clock.majority_time(&members, node.id);
-        let has_earlier_release = node.metadata.current().is_known_to_lack(STABLE_TIME, &members);
+        let metadata = node.metadata.current();
+        let has_earlier_release = metadata.is_known_to_lack(STABLE_TIME, &members);
+
+        let cluster = view.state().cluster().0.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let linked_cluster = if Directory::exists(&metadata) { cluster } else { 0 };
+        node.modules.times.linked_cluster.store(linked_cluster, Ordering::Relaxed);
 
         Self::change(node, |state| {
             let was_waiting = state.clock.is_waiting();
+            let before_ms = state.row.confirmed_ms;
             state.row.confirmed_ms = state.clock.advance(majority, milliseconds(node.clock.moment()));
             if state.clock.is_waiting() && !was_waiting {
                 tracing::warn!(
@@ -161,6 +186,9 @@ impl Times {
             stability.has_clock_expiry |= has_earlier_release;
             let Some(confirmed_ms) = state.row.confirmed_ms else { return };
             node.cluster_clock.set_floor(confirmed_ms);
+            if before_ms > Some(confirmed_ms + JUMP_MS_MAX) {
+                node.hybrid.go_back();
+            }
 
             if !members.contains(&node.id) || node.is_outside() {
                 stability.own_ms = None;
@@ -178,9 +206,15 @@ impl Times {
 
         let cluster = node.ring.load().state().cluster();
         if state.row.stability.cluster != cluster {
+            // The time that this node has confirmed alone does not count among others.
             state.row.stability = Stability::new(cluster);
+            state.row.confirmed_ms = None;
+            state.clock = ConfirmedClock::default();
         }
         let result = change(state);
+        if let Some(confirmed_ms) = state.row.confirmed_ms {
+            state.row.stability.follow_clock(confirmed_ms);
+        }
 
         let State { row, stored, .. } = state;
         let is_due = stored.as_ref().is_none_or(|stored| {
@@ -212,8 +246,14 @@ impl Times {
 
     /// Takes the result of a round.
     pub(crate) fn stabilize(node: &NodeCore, stable_ms: u64) {
+        // A link can deliver a deletion after nine tenths of that time, and its tombstone lasts only for the rest.
+        let share = if node.link_directory().sources.is_empty() { 1 } else { 10 };
+
         Self::change(node, |state| {
-            state.row.stability.stabilize(stable_ms, state.kept.on_disk.map(milliseconds));
+            state
+                .row
+                .stability
+                .stabilize(stable_ms, state.kept.on_disk.map(|kept| milliseconds(kept / share)));
             state.row.stability.has_clock_expiry = false;
         });
     }
@@ -222,7 +262,9 @@ impl Times {
     pub fn forgotten(node: &NodeCore) -> Option<Forgotten> {
         Self::change(node, |state| Forgotten {
             confirmed_ms: state.row.confirmed_ms.unwrap_or(0),
+            era: state.row.stability.era,
             forgotten_ms: state.row.stability.forgotten_ms,
+            waiting_run: (!state.row.stability.has_clock_expiry).then_some(node.boot),
         })
     }
 
@@ -231,18 +273,19 @@ impl Times {
     pub fn hear(node: &NodeCore, theirs: &Forgotten) -> Result<(), Duration> {
         let heard = Self::change(node, |state| {
             state.clock.hear(theirs.confirmed_ms, milliseconds(node.clock.moment()));
-            state.row.stability.hear(theirs.forgotten_ms)
+            state.row.stability.hear(theirs.era, theirs.forgotten_ms)
         });
         heard
             .unwrap_or(Ok(()))
             .map_err(|own_ms| Duration::from_millis(theirs.confirmed_ms.saturating_sub(own_ms)))
     }
 
-    /// The shortest time after which a member may expire tombstones by its clock, without waiting for this node.
-    pub fn kept_by_clock(&self) -> Option<Duration> {
+    /// The shortest time after which a member may have expired tombstones by its clock, without waiting for this node.
+    /// `has_waited` is whether it has told so in [`Forgotten::waiting_run`].
+    pub fn kept_by_clock(&self, has_waited: bool) -> Option<Duration> {
         let state = locked(&self.state);
         let State { kept, row, .. } = state.as_ref()?;
-        if row.stability.has_clock_expiry { kept.on_disk } else { kept.by_clock }
+        if row.stability.has_clock_expiry || !has_waited { kept.on_disk } else { kept.by_clock }
     }
 
     /// How long ago the last round began, and the usual time between two rounds.
@@ -269,6 +312,12 @@ impl Times {
 }
 
 impl NodeCore {
+    /// A part of the cluster's id, if it has ever had a link. Readers can then come with positions of another cluster.
+    #[doc(hidden)]
+    pub fn linked_cluster(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.modules.times.linked_cluster.load(Ordering::Relaxed))
+    }
+
     /// Whether all members record late chat messages. A node that has just started does not know the features of those
     /// that are down, so it goes by what it has stored.
     #[doc(hidden)]

@@ -152,7 +152,9 @@ fn tombstones_held(node: &NodeCore, state: &ClusterState, conditions: &Condition
         Some(format!("at {}, {}", state.name_of(*member), condition.holds_tombstones.as_ref()?))
     });
 
-    let why = silent.or(busy).unwrap_or_else(|| "not all replicas have been compared yet".to_owned());
+    let why = silent.or(busy).unwrap_or_else(|| {
+        "not all replicas have been compared yet. For that, each member must reach all others".to_owned()
+    });
     let age = match age.as_secs() {
         seconds @ ..7200 => format!("{seconds} s"),
         seconds => format!("{} hours", seconds / 3600),

@@ -62,28 +62,28 @@ impl ConfirmedClock {
         Self { own: stored_ms.map(|time_ms| Anchor { time_ms, moment_ms }), ..Self::default() }
     }
 
-    /// Notes the confirmed time of another member. If that has kept running, a long downtime of this node is no jump.
+    /// Notes the confirmed time of another member; 0 if it has none. If that has kept running, a long downtime of this
+    /// node is no jump, and a clock that is behind does not hold this node back.
     pub fn hear(&mut self, time_ms: u64, moment_ms: u64) {
-        if self.of_member.is_none_or(|known| known.at(moment_ms) < time_ms) {
+        if time_ms > self.of_member.map_or(0, |known| known.at(moment_ms)) {
             self.of_member = Some(Anchor { time_ms, moment_ms });
         }
     }
 
     /// Returns the confirmed time; `None` if no majority has ever been heard.
     pub fn advance(&mut self, majority: Option<MajorityTime>, moment_ms: u64) -> Option<u64> {
-        let expected_ms = self.own.map(|own| own.at(moment_ms));
-        let Some(majority) = majority else { return expected_ms };
+        let own_ms = self.own.map(|own| own.at(moment_ms));
+        let Some(majority) = majority else { return own_ms };
 
-        let known_ms = expected_ms.max(self.of_member.map(|member| member.at(moment_ms)));
-        let is_jump = expected_ms.is_some()
-            && known_ms.is_some_and(|known_ms| majority.reached_ms > known_ms.saturating_add(JUMP_MS_MAX));
-        if is_jump && moment_ms < *self.jumped_at_ms.get_or_insert(moment_ms) + JUMP_WAITS_MS {
-            return expected_ms;
-        }
+        let known_ms = own_ms.max(self.of_member.take().map(|member| member.at(moment_ms)));
+        let is_jump =
+            known_ms.is_some_and(|known_ms| majority.reached_ms > known_ms.saturating_add(JUMP_MS_MAX));
+        let waits = is_jump && moment_ms < *self.jumped_at_ms.get_or_insert(moment_ms) + JUMP_WAITS_MS;
+        let reached_ms = if waits { 0 } else { majority.reached_ms };
+        self.jumped_at_ms.take_if(|_| !waits);
 
-        let time_ms = expected_ms.unwrap_or(0).max(majority.reached_ms).min(majority.not_passed_ms);
+        let time_ms = known_ms.unwrap_or(0).max(reached_ms).min(majority.not_passed_ms);
         self.own = Some(Anchor { time_ms, moment_ms });
-        self.jumped_at_ms = None;
         Some(time_ms)
     }
 
@@ -131,6 +131,16 @@ mod tests {
         assert_eq!([advance(0, JUMP_WAITS_MS), advance(YEAR_MS, JUMP_WAITS_MS + 1)], [0, 0]);
         assert_eq!(advance(YEAR_MS, 2 * JUMP_WAITS_MS + 1), YEAR_MS);
         assert_eq!(advance(0, 2 * JUMP_WAITS_MS + 2), 0, "a step back is taken at once");
+    }
+
+    #[test]
+    fn a_new_store_with_a_clock_that_is_behind_takes_the_time_of_the_others() {
+        let mut clock = ConfirmedClock::default();
+        clock.hear(NOW_MS, 0);
+        assert_eq!(clock.advance(of_three(&[NOW_MS - YEAR_MS, NOW_MS]), 0), Some(NOW_MS));
+
+        clock.hear(NOW_MS + YEAR_MS, 0);
+        assert_eq!(clock.advance(of_three(&[NOW_MS; 2]), 0), Some(NOW_MS), "no clock bears that out");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! A round needs every member, so an absent one holds the stable time back and can return after any time. Only a disk
 //! that has gone back in time can be older than the tombstones, and [`Stability::hear`] detects that.
 
+use crate::clock::confirmed::JUMP_MS_MAX;
 use crate::ids::{ClusterId, NodeId};
 use crate::wire::Wire;
 use serde::{Deserialize, Serialize};
@@ -94,15 +95,29 @@ pub struct Stability {
     pub forgotten_ms: u64,
     /// A release that expires tombstones by its clock has run in the cluster since the last round.
     pub has_clock_expiry: bool,
+    /// Counts how often the cluster's time was set back. Only times of one era can be compared.
+    pub era: u32,
 }
 
 impl Stability {
     /// For a node that has no data of this cluster yet.
     pub fn new(cluster: ClusterId) -> Self {
-        Self { cluster, stable_ms: 0, own_ms: None, forgotten_ms: 0, has_clock_expiry: false }
+        Self { cluster, stable_ms: 0, own_ms: None, forgotten_ms: 0, has_clock_expiry: false, era: 0 }
     }
 
-    /// Notes that the data has all deletions before this time. That is never taken back, even if clocks are.
+    fn begin_era(&mut self, era: u32) {
+        *self = Self { era, has_clock_expiry: self.has_clock_expiry, ..Self::new(self.cluster) };
+    }
+
+    /// Begins a new era if the times are far in the future. Otherwise every copy of the data would look new.
+    pub fn follow_clock(&mut self, confirmed_ms: u64) {
+        let latest_ms = self.own_ms.unwrap_or(0).max(self.forgotten_ms).max(self.stable_ms);
+        if latest_ms > confirmed_ms.saturating_add(JUMP_MS_MAX) {
+            self.begin_era(self.era.saturating_add(1));
+        }
+    }
+
+    /// Notes that the data has all deletions before this time. That is never taken back within an era.
     pub fn confirm(&mut self, time_ms: u64) {
         self.own_ms = self.own_ms.max(Some(time_ms.max(self.forgotten_ms)));
     }
@@ -117,7 +132,14 @@ impl Stability {
 
     /// Takes in what another member may have forgotten. If this node's data is older, nothing changes, and the error
     /// has the time of that data.
-    pub fn hear(&mut self, forgotten_ms: u64) -> Result<(), u64> {
+    pub fn hear(&mut self, era: u32, forgotten_ms: u64) -> Result<(), u64> {
+        if era < self.era {
+            return Ok(());
+        }
+        if era > self.era {
+            self.begin_era(era);
+        }
+
         if let Some(own_ms) = self.own_ms.filter(|own_ms| *own_ms < forgotten_ms) {
             return Err(own_ms);
         }
@@ -161,15 +183,31 @@ mod tests {
         let mut other = node.clone();
         other.stabilize(90_000, Some(20_000));
 
-        assert_eq!(node.hear(other.forgotten_ms), Ok(()));
-        assert_eq!(snapshot.hear(node.forgotten_ms), Err(1_000));
+        assert_eq!(node.hear(0, other.forgotten_ms), Ok(()));
+        assert_eq!(snapshot.hear(0, node.forgotten_ms), Err(1_000));
     }
 
     #[test]
     fn a_new_store_is_never_outdated_even_if_all_clocks_were_set_back() {
         let mut node = Stability::new(CLUSTER);
-        assert_eq!(node.hear(70_000), Ok(()));
+        assert_eq!(node.hear(0, 70_000), Ok(()));
         node.confirm(1_000);
-        assert_eq!(node.hear(70_000), Ok(()));
+        assert_eq!(node.hear(0, 70_000), Ok(()));
+    }
+
+    #[test]
+    fn a_clock_that_was_far_ahead_hides_no_old_disk_and_stops_no_node() {
+        let mut node = Stability::new(CLUSTER);
+        node.confirm(100 * JUMP_MS_MAX);
+        node.stabilize(100 * JUMP_MS_MAX, Some(20_000));
+        let absent = node.clone();
+
+        node.follow_clock(1_000);
+        node.confirm(1_000);
+        assert_eq!((node.stable_ms, node.hear(absent.era, absent.forgotten_ms)), (0, Ok(())));
+
+        let mut snapshot = node.clone();
+        node.stabilize(90_000, Some(20_000));
+        assert_eq!(snapshot.hear(node.era, node.forgotten_ms), Err(1_000));
     }
 }

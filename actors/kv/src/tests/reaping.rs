@@ -150,6 +150,18 @@ fn after_its_time_a_history_is_forgotten_with_every_row_and_does_not_come_back_f
 }
 
 #[test]
+fn a_horizon_from_a_clock_that_was_ahead_swallows_no_tombstone() {
+    let mut harness = deleted(DeleteMode::Keep);
+    let right_ms = harness.host.now_ms;
+    let tombstone = harness.fold().pop().unwrap();
+    harness.pass(11 * DAY_MS);
+    assert_eq!(harness.merge(tombstone.clone()), Merged::Absorbed);
+
+    harness.vnode.note_time(right_ms);
+    assert_eq!(harness.merge(tombstone), Merged::Changed);
+}
+
+#[test]
 fn more_than_a_turn_forgets_is_forgotten_in_several_and_none_is_left() {
     let mut harness = harness(DeleteMode::Immediate, 1);
     for number in 0..1000 {

@@ -8,7 +8,7 @@
 //!   ([`Uptime`]).
 
 use ringwork_cluster::context::node_core::{Ending, NodeCore, RingNotice};
-use ringwork_cluster::context::stability::Times;
+use ringwork_cluster::context::stability::{Forgotten, Times};
 use ringwork_core::cluster::uptime::{Retention, Uptime};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
@@ -47,6 +47,8 @@ struct Progress {
 struct ClusterProgress {
     uptime: Uptime,
     heard: BTreeMap<NodeId, [Option<Position>; 2]>,
+    /// The runs of members whose tombstones wait for this node. An earlier release says nothing about that.
+    waiting_runs: BTreeMap<NodeId, Option<Boot>>,
 }
 
 /// Exchanges progress with the other members to detect a rollback, or an absence that was too long.
@@ -91,7 +93,8 @@ impl OldDataCheck {
         let cluster = node.ring.load().state().cluster();
         let uptime = stored.flatten().map(|stored: Uptime| stored.at_start_in(cluster));
         let uptime = uptime.unwrap_or_else(|| Uptime::new(cluster, node.clock.wall_ms()));
-        let known = Mutex::new(ClusterProgress { uptime, heard: BTreeMap::new() });
+        let known =
+            Mutex::new(ClusterProgress { uptime, heard: BTreeMap::new(), waiting_runs: BTreeMap::new() });
         Ok(Arc::new(Self {
             file: Mutex::new(file),
             keep,
@@ -135,7 +138,8 @@ impl OldDataCheck {
 
             let commit = node.storage.last_acknowledged();
             if std::mem::replace(&mut told, commit) != commit || is_due {
-                witnesses(&node).into_iter().for_each(|id| self.tell(&node, id, Channel::Control));
+                let send = if is_due { Self::greet } else { Self::tell };
+                witnesses(&node).into_iter().for_each(|id| send(&self, &node, id, Channel::Control));
             }
 
             let pause = node.ticker.until_next(TELL_EVERY);
@@ -179,13 +183,15 @@ impl OldDataCheck {
 
     /// Takes in which deletions a member may have forgotten.
     pub(super) fn hear_forgotten(&self, node: &NodeCore, from: NodeId, body: &[u8]) {
-        let Ok(forgotten) = codec::decode(body) else {
+        let Ok(forgotten) = codec::decode::<Forgotten>(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
-        if let (Err(ago), Some(keep)) = (Times::hear(node, &forgotten), self.keep)
+        self.known().waiting_runs.insert(from, forgotten.waiting_run);
+
+        if let (Err(ago), Some(_)) = (Times::hear(node, &forgotten), self.keep)
             && !planted(Mutant::IgnoreAbsence)
         {
-            self.end(node, from, ago, keep);
+            self.end(node, from, ago);
         }
     }
 
@@ -212,7 +218,8 @@ impl OldDataCheck {
         let Ok(Progress { uptime, now_ms, own, yours }) = codec::decode(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
-        let keep = node.modules.times.kept_by_clock();
+        let has_waited = self.known().waiting_runs.get(&from) == Some(&Some(own.0));
+        let keep = node.modules.times.kept_by_clock(has_waited);
         let merged = {
             let mut known = self.known();
             let [latest, previous] = known.heard.entry(from).or_default();
@@ -222,10 +229,10 @@ impl OldDataCheck {
             let now_ms = keep.map_or(0, |_| now_ms.min(node.clock.wall_ms()));
             known.uptime.merge_majority(&uptime, now_ms, self.retention())
         };
-        if let (Err(ago_ms), Some(keep)) = (merged, keep)
+        if let (Err(ago_ms), Some(_)) = (merged, keep)
             && !planted(Mutant::IgnoreAbsence)
         {
-            return self.end(node, from, Duration::from_millis(ago_ms), keep);
+            return self.end(node, from, Duration::from_millis(ago_ms));
         }
 
         // The present run can be rolled back, too: with a snapshot that includes the memory of the machine.
@@ -241,20 +248,20 @@ impl OldDataCheck {
         }
     }
 
-    fn end(&self, node: &NodeCore, witness: NodeId, ago: Duration, keep: Duration) {
+    fn end(&self, node: &NodeCore, witness: NodeId, ago: Duration) {
         self.is_outdated.store(true, Ordering::Relaxed);
         node.stopping.store(true, Ordering::Relaxed);
 
-        let shown = |time: Duration| match time.as_secs() {
+        let ago = match ago.as_secs() {
             seconds @ ..86_400 => format!("{seconds} s"),
             seconds => format!("{:.1} days", seconds as f64 / 86_400.0),
         };
         node.end(Ending::Failed(format!(
-            "this node was away for too long, or has an old copy of its data: node {} knows of deletions since {} ago \
-             that it lacks, and deletions are remembered for {}, so deleted data would come back. Way out: move 'store' out of its data directory and \
+            "this node was away for too long, or has an old copy of its data: that is {ago} old, and node {} keeps its \
+             tombstones for less time, so deleted data would come back. Way out: move 'store' out of its data directory and \
              start it with --rebuild. If several nodes say this, read docs/failures.md first: they may have the only \
              copies of some data. To use its data all the same, remove the file 'uptime' there",
-            node.name_of(witness), shown(ago), shown(keep)
+            node.name_of(witness)
         )));
     }
 }
