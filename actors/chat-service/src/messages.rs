@@ -19,7 +19,7 @@ use ringwork_chat::{
     Chat, ChatCommand, ChatItem, ChatReply, Content, Cursor, IdempotencyKey, MessageId, PageQuery, PageReply,
     Position, SharedItem, validate_from, validate_text, validate_user,
 };
-use ringwork_cluster::request::{ReadResult, Service, WriteResult};
+use ringwork_cluster::request::{ReadFailure, ReadResult, Service, WriteResult};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::module::vnode::Merged;
@@ -307,7 +307,11 @@ pub(super) struct Page {
 pub(super) async fn read_page(state: &AppState, query: PageQuery, bounds: Bounds) -> Result<Page, Problem> {
     let user = query.user.clone();
     let key = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
-    match key.read(ChatCommand::Page(query)).await? {
+    page_in(key.read(ChatCommand::Page(query)).await?)
+}
+
+fn page_in(read: Result<ReadResult<ChatReply>, ReadFailure>) -> Result<Page, Problem> {
+    match read {
         Ok(ReadResult { reply: ChatReply::Page(page), degraded }) => Ok(Page { page, degraded }),
         Ok(_) => Err(Problem::unknown("the replicas sent an unexpected reply")),
         Err(failure) => Err(failure.into()),
@@ -388,12 +392,12 @@ async fn page_forward(
     let (poll, degraded) = polling::poll(state, user, reader, wanted, bounds).await?;
     let polled = poll.finish(|_| true);
 
-    let cursor = Cursor::Forward(polled.reader.into_position()).to_string();
+    let cursor = Cursor::Forward(polled.reader.into_position()).text();
     let shown = Shown {
         items: &polled.items,
         late_count: polled.late_count,
         next: polled.more.then(|| cursor.clone()),
-        resume: Some(polled.resume.map_or(cursor, |position| Cursor::Forward(position).to_string())),
+        resume: Some(polled.resume.map_or(cursor, |position| Cursor::Forward(position).text())),
         deleted_through: polled.deleted_through,
         degraded,
     };
@@ -416,7 +420,7 @@ async fn page_between(
         read_page(state, PageQuery { before, ..position.query(user, limit) }, bounds).await?;
 
     let step = position.advance(page, limit, now_ms);
-    let next = step.more.then(|| Cursor::Forward(step.position).to_string());
+    let next = step.more.then(|| Cursor::Forward(step.position).text());
     show(state, user, Shown { items: &step.items, next, degraded, ..Shown::default() })
 }
 
@@ -437,7 +441,7 @@ async fn page_backward(
         }
     };
     let Page { page, degraded } = read_page(state, query, bounds).await?;
-    let next = page.next_before().map(|before| Cursor::Backward { before }.to_string());
+    let next = page.next_before().map(|before| Cursor::Backward { before }.text());
     show(state, user, Shown { items: &page.items, next, degraded, ..Shown::default() })
 }
 
@@ -477,7 +481,9 @@ fn show(state: &AppState, user: &str, shown: Shown<'_>) -> Result<HttpResponse, 
     for (name, cursor) in [(&b",\"next\":"[..], &next), (b",\"resume\":", &resume)] {
         page.extend_from_slice(name);
         match cursor {
-            Some(cursor) => push_text(&mut page, cursor),
+            Some(cursor) => {
+                [b"\"", cursor.as_bytes(), b"\""].iter().for_each(|part| page.extend_from_slice(part))
+            }
             None => page.extend_from_slice(b"null"),
         }
     }

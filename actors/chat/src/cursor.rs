@@ -23,6 +23,8 @@ const VERSION: u8 = 1;
 const FORWARD_START: u8 = 0;
 const FORWARD: u8 = 1;
 const BACKWARD: u8 = 2;
+/// Room for a position with a dozen hashes.
+const USUAL_BYTES: usize = 128;
 const CHECK_BYTES: usize = 4;
 const BYTES_MAX: usize = 2 + 20 + 8 * CURSOR_SEEN_MAX + CHECK_BYTES;
 const CHARACTERS_MAX: usize = BYTES_MAX.div_ceil(3) * 4;
@@ -242,11 +244,20 @@ fn check(bytes: &[u8]) -> [u8; CHECK_BYTES] {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = vec![VERSION];
+        f.write_str(&self.text())
+    }
+}
+
+impl Cursor {
+    /// The same as `to_string`, without a copy. The text needs no escaping in JSON or in a URL.
+    #[doc(hidden)]
+    pub fn text(&self) -> String {
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        bytes.push(VERSION);
         match self {
             Self::Forward(position) => {
                 bytes.push(if position.after.is_some() { FORWARD } else { FORWARD_START });
-                bytes.extend(position.after.iter().flat_map(|id| id.0));
+                bytes.extend_from_slice(position.after.as_ref().map_or(&[], |id| &id.0));
 
                 // Beyond the limit the oldest hashes are left out, and their messages may be shown again.
                 let progress = position.progress.words();
@@ -260,7 +271,7 @@ impl fmt::Display for Cursor {
             }
         }
         bytes.extend(check(&bytes));
-        f.write_str(&URL_SAFE_NO_PAD.encode(&bytes))
+        URL_SAFE_NO_PAD.encode(&bytes)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Carries out one step of a reader, for pages and for streams: reads the page, and asks the replicas for late messages
 //! if it says that there are some.
 
-use super::{Bounds, Page, chat, read_page};
+use super::{Bounds, Page, chat, page_in};
 use futures_util::future::join_all;
+use ringwork_chat::ChatCommand;
 use ringwork_chat::internal::{Poll, Quorum, Reader, Wanted};
 use ringwork_http::front::{AppState, Problem};
 use std::time::Duration;
@@ -20,7 +21,8 @@ pub(crate) async fn poll(
 ) -> Result<(Poll, bool), Problem> {
     let chat = chat(state)?;
     reader.enter(state.core.linked_cluster());
-    let Page { page, degraded } = read_page(state, wanted.query(&reader, user), bounds).await?;
+    let key = chat.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
+    let Page { page, degraded } = page_in(key.read(ChatCommand::Page(wanted.query(&reader, user))).await?)?;
 
     let defaults = chat.quorum_defaults();
     let quorum = match bounds.quorum.resolve(&defaults)?.r {
