@@ -14,7 +14,7 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_chat::internal::{Reader, Wanted};
-use ringwork_chat::limits::{PAGE_MESSAGES_DEFAULT, PAGE_MESSAGES_MAX};
+use ringwork_chat::limits::{CURSOR_LOOK_BACK_MS, PAGE_MESSAGES_DEFAULT, PAGE_MESSAGES_MAX};
 use ringwork_chat::{
     Chat, ChatCommand, ChatItem, ChatReply, Content, Cursor, IdempotencyKey, MessageId, PageQuery, PageReply,
     Position, SharedItem, validate_from, validate_text, validate_user,
@@ -570,6 +570,13 @@ pub(super) fn stream_start(state: &AppState, request: &HttpRequest) -> Result<Op
     let Some(text) = resumed.or(query.get("after")) else { return Ok(None) };
 
     Ok(Some(match (text.parse::<MessageId>(), text.parse()) {
+        // Messages have gone on arriving below an id from the future, since the earliest time at which it was accepted.
+        (Ok(id), _)
+            if resumed.is_some() && id.time_ms() > state.core.clock.wall_ms() + CURSOR_LOOK_BACK_MS =>
+        {
+            let sent_ms = id.time_ms().saturating_sub(CLOCK_AHEAD_MS_MAX).min(state.core.clock.wall_ms());
+            Reader::resumed_after(MessageId::at_ms(sent_ms), state.core.copies())
+        }
         (Ok(id), _) if resumed.is_some() => Reader::resumed_after(id, state.core.copies()),
         (Ok(id), _) => Reader::beginning_at(Position::at(id)),
         (Err(_), Ok(Cursor::Forward(position))) => Reader::resumed(position),

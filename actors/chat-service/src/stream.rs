@@ -59,7 +59,8 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
 
     // A client that loses the connection before the first message resumes here.
     let now = now(&state);
-    let reader = reader.unwrap_or_else(|| Reader::since(now.wall_ms.saturating_sub(CURSOR_LOOK_BACK_MS)));
+    let mut reader = reader.unwrap_or_else(|| Reader::since(now.wall_ms.saturating_sub(CURSOR_LOOK_BACK_MS)));
+    reader.enter(state.core.linked_cluster());
     let start = reader.position().passed().unwrap_or(MessageId::SMALLEST);
     let resumes_at = reader.start_id().map_or_else(|| cursor(reader.position()), |id| id.to_string());
     let first = Event::default().id(&resumes_at);
@@ -170,6 +171,7 @@ impl Stream {
 
         let now = now(&self.state);
         let is_recorded = self.state.core.records_late_messages();
+        let mut ends_without_id = false;
         let mut calendar = Calendar::new();
         for (number, item) in polled.items.iter().enumerate() {
             let mut json = Vec::new();
@@ -182,7 +184,8 @@ impl Stream {
 
             // The connection can break after any block. Without an `id:`, the client keeps its earlier position.
             let mut block = next_block(&mut piece);
-            if !is_recorded || polled.reader.can_resume_after(item.id()) {
+            ends_without_id = is_recorded && !polled.reader.can_resume_after(item.id());
+            if !ends_without_id {
                 self.resumes_at = item.id().to_string();
                 block = block.id(&self.resumes_at);
             }
@@ -196,7 +199,9 @@ impl Stream {
             None => cursor(polled.reader.position()),
         };
         if position != self.resumes_at {
-            piece = Some(next_block(&mut piece).id(&position));
+            // Some clients only keep the `id:` of an event with data.
+            let block = piece.take_if(|_| ends_without_id).unwrap_or_else(|| next_block(&mut piece));
+            piece = Some(block.id(&position));
             self.resumes_at = position;
         }
 

@@ -10,8 +10,8 @@
 //! | 19 | 0 | 1 or 2 |
 //!
 //! A message that was undeleted has kind 3. Bytes 0–7 place it just above the delete mark, bytes 8–17 are the start of
-//! its first id, and byte 18 is a hash of that id. Kind 4 has the same layout. It is for a new message that has to follow
-//! an id from the future, such as a delete mark from a client whose clock is ahead.
+//! its first id, and byte 18 is a hash of that id. Kind 4 has the same layout. It is for a new message that has to
+//! follow an id from the future, such as a delete mark from a client whose clock is ahead.
 
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{CLOCK_AHEAD_MS_MAX, CLOCK_DIFFERENCE_MS_MAX};

@@ -2,9 +2,9 @@
 //! client's UUIDv7, by repair, a link or a restore.
 //!
 //! A reader passes an id only in a read from a majority of the replicas, and each of these *promises* to record any
-//! message that still arrives below it. The record is a *late row*, numbered by the replica in the order of arrival. The
-//! reader's cursor has the last number that it has taken from each replica. Any two majorities share a replica, so a
-//! later read finds the row, whichever replicas it asks.
+//! message that still arrives below it. The record is a *late row*, numbered by the replica in the order of arrival.
+//! The reader's cursor has the last number that it has taken from each replica. Any two majorities share a replica, so
+//! a later read finds the row, whichever replicas it asks.
 //!
 //! `rows` is the part of a replica, `progress` what a cursor remembers, `poll` the part of a reader, and `carrier` how
 //! their messages travel.

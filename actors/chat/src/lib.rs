@@ -4,7 +4,8 @@
 //!
 //! Read the modules in this order: [`id`] and [`key`] (identity of a message), [`item`] (what is replicated and how it
 //! joins), `layout` (rows), [`chat`] with `merge`, `fold` and [`sweep`] (the vnode), [`page`] (reads a log, and merges
-//! the pages of several replicas), [`cursor`] (the position of a reader), `late` (messages that arrive behind it), [`users`] (lists users with messages).
+//! the pages of several replicas), [`cursor`] (the position of a reader), `late` (messages that arrive behind it),
+//! [`users`] (lists users with messages).
 
 pub mod chat;
 pub mod cursor;

@@ -695,13 +695,4 @@ impl Kv {
         }
         Ok(Some(Merged::Changed))
     }
-
-    /// Whether an object is dead and older than the horizon of this vnode.
-    fn is_forgotten(&self, object: &Object) -> Result<bool, KvError> {
-        if !object.is_dead() {
-            return Ok(false);
-        }
-        let horizon_ms = self.horizon_ms()?;
-        Ok(horizon_ms > 0 && object.latest().milliseconds() <= horizon_ms)
-    }
 }

@@ -15,7 +15,7 @@ use crate::command::KvCommand;
 use crate::kv::{DeleteMode, Kv, KvError};
 use crate::limits::REAPED_PER_TURN_MAX;
 use crate::name::ObjectName;
-use crate::object::KvItem;
+use crate::object::{KvItem, Object};
 use crate::rows::{self, Dead, DeadName};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::store::Flow;
@@ -165,11 +165,20 @@ impl Kv {
         Ok(more)
     }
 
-    /// The time up to which dead objects are forgotten. One in the future is left from a clock that was ahead, and would
-    /// swallow every new tombstone.
-    pub(crate) fn horizon_ms(&self) -> Result<u64, KvError> {
+    /// The time up to which dead objects are forgotten. One in the future is left from a clock that was ahead, and
+    /// would swallow every new tombstone.
+    fn horizon_ms(&self) -> Result<u64, KvError> {
         let stored_ms = rows::horizon_ms(&self.store)?;
         Ok(if self.now_ms > 0 && stored_ms >= self.now_ms { 0 } else { stored_ms })
+    }
+
+    /// Whether an object is dead and older than the horizon of this vnode.
+    pub(crate) fn is_forgotten(&self, object: &Object) -> Result<bool, KvError> {
+        if !object.is_dead() {
+            return Ok(false);
+        }
+        let horizon_ms = self.horizon_ms()?;
+        Ok(horizon_ms > 0 && object.latest().milliseconds() <= horizon_ms)
     }
 
     fn forget(&mut self, turn: &mut Turn<'_, Self>) -> Result<bool, KvError> {

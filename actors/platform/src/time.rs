@@ -120,6 +120,8 @@ pub struct HybridClock {
     first: AtomicU64,
     /// The range of times that were returned before the clock was set back. They are skipped.
     used: [AtomicU64; 2],
+    /// The last time before [`Self::expect_leap`]. The clock never goes back behind it.
+    before_leap: AtomicU64,
     clock: Clock,
 }
 
@@ -127,7 +129,13 @@ impl HybridClock {
     /// A new clock.
     pub fn new(clock: Clock) -> Self {
         let used = [AtomicU64::new(u64::MAX), AtomicU64::new(0)];
-        Self { last: AtomicU64::new(0), first: AtomicU64::new(u64::MAX), used, clock }
+        Self {
+            last: AtomicU64::new(0),
+            first: AtomicU64::new(u64::MAX),
+            used,
+            before_leap: AtomicU64::new(0),
+            clock,
+        }
     }
 
     /// Returns a time later than all that were returned or observed, and later than `above` unless that is too far
@@ -164,6 +172,14 @@ impl HybridClock {
         next.max(HybridTime(through.load(Ordering::SeqCst).saturating_add(1)))
     }
 
+    /// Says that the wall clock is about to take the time of other nodes, which is far ahead and may be wrong. The
+    /// times so far do not keep [`Self::go_back`] from undoing that.
+    #[doc(hidden)]
+    pub fn expect_leap(&self) {
+        self.first.store(u64::MAX, Ordering::SeqCst);
+        self.before_leap.fetch_max(self.last.load(Ordering::SeqCst), Ordering::SeqCst);
+    }
+
     /// Sets the clock back to the wall clock if all times that it has returned are too far ahead of that. This happens
     /// when the node has just learned that its machine's clock was wrong. These times are not returned again later. The
     /// clock is set back only once while the process runs. If it has also returned a time that is not too far ahead, it
@@ -182,8 +198,9 @@ impl HybridClock {
         if from.compare_exchange(u64::MAX, first, Ordering::SeqCst, Ordering::SeqCst).is_err() {
             return; // another thread is doing it
         }
+        let back_to = now.0.max(self.before_leap.load(Ordering::SeqCst));
         while let Err(newer) =
-            self.last.compare_exchange_weak(last, now.0, Ordering::SeqCst, Ordering::SeqCst)
+            self.last.compare_exchange_weak(last, back_to, Ordering::SeqCst, Ordering::SeqCst)
         {
             last = newer;
             through.fetch_max(last, Ordering::SeqCst);
@@ -251,6 +268,20 @@ mod tests {
         fn moment(&self) -> Moment {
             Duration::ZERO
         }
+    }
+
+    #[test]
+    fn a_clock_goes_back_from_an_expected_leap_but_not_behind_its_earlier_times() {
+        let wall = Arc::new(Wall(AtomicU64::new(1_000)));
+        let clock = HybridClock::new(Clock::of(wall.clone()));
+        let before = clock.next_above(HybridTime(0));
+
+        clock.expect_leap();
+        wall.0.store(86_400_000, Ordering::SeqCst);
+        clock.next_above(HybridTime(0));
+        wall.0.store(900, Ordering::SeqCst);
+        clock.go_back();
+        assert_eq!(clock.next_above(HybridTime(0)), HybridTime(before.0 + 1));
     }
 
     #[test]

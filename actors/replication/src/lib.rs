@@ -237,7 +237,7 @@ impl Replication {
 
     fn is_expired(&self, linked: LinkedModule, facts: ModuleFacts) -> bool {
         let expires_ms = self.node.link_directory().expires_ms(linked, facts.deletions_kept_ms);
-        expires_ms.is_some_and(|expires_ms| expires_ms <= self.node.horizon().confirmed_ms)
+        expires_ms.is_some_and(|expires_ms| expires_ms <= self.node.majority_ms())
     }
 
     fn job_owner(&self, module: &str) -> Option<JobOwner> {

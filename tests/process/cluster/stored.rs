@@ -169,8 +169,9 @@ fn check_goes_on(node: SocketAddr, list: &Value) {
     let cursor = &list["cursor"];
     let (user, after) = (cursor["user"].as_str().unwrap(), cursor["after"].as_str().unwrap());
     let page = get(node, &format!("/chat/users/{user}/messages?after={after}")).json();
-    let texts: Vec<Value> =
-        page["messages"].as_array().unwrap().iter().map(|each| each["text"].clone()).collect();
+    // A restore could have brought messages that the reader lacks, so the earlier ones come again.
+    let in_order = page["messages"].as_array().unwrap().iter().filter(|each| each["late"] != true);
+    let texts: Vec<Value> = in_order.map(|each| each["text"].clone()).collect();
     assert_eq!(Value::from(texts), cursor["texts"], "behind a cursor of before");
 
     for sent in list["keyed"].as_array().unwrap() {

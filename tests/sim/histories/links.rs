@@ -373,6 +373,8 @@ async fn clock_ahead(sites: &Sites) -> Checked {
 
     let set_clocks = |ms| (1..=2).for_each(|node| sites.world(1).machine(node).clock.set_skew_ms(ms));
     set_clocks(-3_600_000);
+    // A node follows its clock back only when the other one has done so, too.
+    pass(25_000).await;
     load.put(0, "early").await;
     pass(10_000).await;
     require(!load.has(1, "early").await?, "an item from the future was accepted")?;

@@ -1,6 +1,7 @@
 //! Decides when a stream reads, and how long a message waits. Messages that are sent at the same time reach a node in
-//! any order, so each waits a moment for those with smaller ids. The busier the log, the longer the wait. A message leaves
-//! only after a quorum read that began after its wait, so no replica can hide an earlier one. This module has no I/O.
+//! any order, so each waits a moment for those with smaller ids. The busier the log, the longer the wait. A message
+//! leaves only after a quorum read that began after its wait, so no replica can hide an earlier one. This module has no
+//! I/O.
 
 use ringwork_chat::limits::CURSOR_LOOK_BACK_MS;
 use ringwork_chat::{ChatItem, MessageId};
@@ -32,6 +33,8 @@ pub(super) struct Order {
     start: MessageId,
     /// Each with the moment at which its wait began. That is negative for a message from before the node's start.
     waiting: BTreeMap<MessageId, i128>,
+    /// Until this moment, more messages may wait than fit there.
+    overflows_until: Duration,
     /// When the last read began, and how long its messages have to have waited.
     read_at: Duration,
     read_wait: Duration,
@@ -48,6 +51,10 @@ fn micros(time: Duration) -> i128 {
     time.as_micros() as i128
 }
 
+fn moment_of(micros: i128) -> Duration {
+    Duration::from_micros(u64::try_from(micros).unwrap_or(0))
+}
+
 /// When the wait of a message began: at its sending, or now if its id is ahead of the clock.
 fn waits_since(id: MessageId, now: Now) -> i128 {
     micros(now.moment) - micros(Duration::from_millis(now.wall_ms.saturating_sub(id.time_ms())))
@@ -59,6 +66,7 @@ impl Order {
         Self {
             start,
             waiting: BTreeMap::new(),
+            overflows_until: Duration::ZERO,
             read_at: now.moment,
             read_wait: WAIT_MIN,
             needs_follow_up: false,
@@ -74,8 +82,10 @@ impl Order {
             return;
         }
         self.waiting.entry(item.id()).or_insert(waits_since(item.id(), now));
-        if self.waiting.len() > WAITING_MAX {
-            self.waiting.pop_last();
+        if self.waiting.len() > WAITING_MAX
+            && let Some((_, since)) = self.waiting.pop_last()
+        {
+            self.overflows_until = self.overflows_until.max(moment_of(since + micros(WAIT_MAX)));
         }
     }
 
@@ -85,6 +95,10 @@ impl Order {
     }
 
     fn wait(&self, now: Now) -> Duration {
+        if now.moment < self.overflows_until {
+            return WAIT_MAX;
+        }
+
         let since = MessageId::at_ms(now.wall_ms.saturating_sub(WAIT_MAX.as_millis() as u64));
         let recent = self.shown.range(since..).take(WAITING_MAX).count();
         (WAIT_MIN + WAIT_PER_MESSAGE * (recent + self.waiting.len()) as u32).min(WAIT_MAX)
@@ -94,10 +108,9 @@ impl Order {
     pub(super) fn next_read_at(&self, idle: Duration, now: Now) -> Duration {
         // In a busy log, one read serves many messages.
         let wait = self.wait(now);
-        let first = self.waiting.values().next().map(|since| {
-            let due = Duration::from_micros(u64::try_from(since + micros(wait)).unwrap_or(0));
-            due.max(self.read_at + wait / 8)
-        });
+        let first = self.waiting.values().next().map(|since| moment_of(since + micros(wait)));
+        let first = first.or((self.read_at < self.overflows_until).then_some(Duration::ZERO));
+        let first = first.map(|due| due.max(self.read_at + wait / 8));
         let follow_up = self.needs_follow_up.then_some(self.read_at + FOLLOW_UP_WITHIN);
         first.into_iter().chain(follow_up).fold(self.read_at + idle, Ord::min)
     }

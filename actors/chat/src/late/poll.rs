@@ -1,9 +1,10 @@
 //! One step of a reader: a page, and the late messages that the reader lacks. This module decides what to ask the
 //! replicas, and what the reader gets. It sends nothing.
 //!
-//! Nearly always the page says that no replica has a new late row, and nothing more is asked. Otherwise all replicas are
-//! asked for their rows. A message that the reader has missed is late at every replica that it has passed the id with.
-//! So if a majority *vouches* that it has had the message before, the row is only that of a repair, and is skipped.
+//! Nearly always the page says that no replica has a new late row, and nothing more is asked. Otherwise all replicas
+//! are asked for their rows. A message that the reader has missed is late at every replica that it has passed the id
+//! with. So if a majority *vouches* that it has had the message before, the row is only that of a repair, and is
+//! skipped.
 
 use super::Arrival;
 use super::carrier::{self, Answer, LateRow, Notes, Question, Wish};
@@ -71,9 +72,10 @@ impl Reader {
             return;
         }
         if self.position.progress.cluster.is_some_and(|own| Some(own) != cluster) {
-            *self = Self { has_only_id: false, ..Self::at_start() };
+            *self = Self { minds_gaps: true, ..Self::at_start() };
         }
         self.position.progress.cluster = cluster;
+        self.has_only_id = false;
     }
 
     /// Its position.
@@ -93,7 +95,9 @@ impl Reader {
 
     /// Whether it would miss nothing if it went on with only the id of this message, which it has got.
     pub fn can_resume_after(&self, id: MessageId) -> bool {
-        Some(id) <= self.position.passed() && !self.has_to_rewind()
+        Some(id) <= self.position.passed()
+            && !self.has_to_rewind()
+            && self.position.progress.cluster.is_none()
     }
 
     /// Whether it has passed ids in a degraded read, and has not gone back yet.

@@ -27,7 +27,8 @@ const _: () = assert!(N_VAL_MAX <= Replicas::BITS as usize);
 pub(crate) struct Progress {
     /// The last late row that was taken from each replica. Those that are not listed are at the beginning.
     arrivals: Vec<Arrival>,
-    /// Late messages that were shown while too few replicas had them: 48 bits of the hash of the id, and those replicas.
+    /// Late messages that were shown while too few replicas had them: 48 bits of the hash of the id, and those
+    /// replicas.
     shown: Vec<u64>,
     /// Some ids were passed with less than a majority of the replicas, so all of them have to be asked.
     pub(crate) is_weak: bool,

@@ -272,7 +272,8 @@ proptest! {
                 Happening::Repair(_) => {}
                 Happening::Restart(replica) => restart(replicas.at(replica), PARTITIONS[replica]),
                 Happening::Poll { without, limit } => {
-                    read.extend(replicas.poll(&mut reader, &all_but(without), limit).items.iter().map(|item| item.id()));
+                    let polled = replicas.poll(&mut reader, &all_but(without), limit);
+                    read.extend(polled.items.iter().map(|item| item.id()));
                 }
                 Happening::Wait(time_ms) => replicas.now_ms += time_ms,
             }

@@ -71,14 +71,16 @@ fn keyed_ids_rise_above_the_tail_and_the_mark() {
 }
 
 #[test]
-fn nothing_is_sent_below_a_mark_that_is_not_believed() {
+fn a_send_follows_a_mark_that_is_not_believed_and_keeps_its_own_time() {
     let mut harness = Harness::new();
     let through = id_at(harness.host.now_ms + 3_600_000);
     assert!(through.is_too_far_ahead(harness.host.now_ms));
     harness.merge(mark(USER, through));
-    let command = ChatCommand::SendKeyed { user: USER.into(), key: "k".into(), content: content("x") };
-    assert!(matches!(harness.try_run(command), Err(ChatError::BelowMark { .. })));
-    assert_eq!(harness.fold(), [mark(USER, through)]);
+
+    let (id, ..) = send(&mut harness, "k", "x");
+    assert!(id > through);
+    assert_eq!(id.sent_ms(), harness.host.now_ms);
+    assert_eq!(texts(&read(&mut harness, query(10))), ["x"]);
 }
 
 #[test]
@@ -364,10 +366,14 @@ impl Counting {
 
 fn counting(damaged_at: u64) -> (Chat, KeyspaceHost, Arc<AtomicU64>) {
     let open = MemoryStore::new().open(&KeyspaceId::Node).unwrap();
-    let asked = Arc::new(AtomicU64::new(0));
+    let asked = Arc::new(AtomicU64::new(u32::MAX.into()));
     let tree = Arc::new(Counting { tree: open.tree, asked: asked.clone(), damaged_at });
     let (keyspace, host) = Keyspace::new(OpenTree { slot: open.slot, tree });
-    (Chat::init(Partition(0), &ChatConfig::default(), keyspace).unwrap(), host, asked)
+    let chat = Chat::init(Partition(0), &ChatConfig::default(), keyspace).unwrap();
+
+    // The reads of the start do not count.
+    asked.store(0, Ordering::Relaxed);
+    (chat, host, asked)
 }
 
 impl Tree for Counting {

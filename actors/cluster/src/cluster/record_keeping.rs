@@ -1,5 +1,6 @@
 //! The task that keeps the [record of the cluster](crate::context::cluster_record) true. Every node adds the losses
-//! that it finds. The claimant records the program and the retention, and takes a raise of the number of copies through its steps.
+//! that it finds. The claimant records the program and the retention, and takes a raise of the number of copies through
+//! its steps.
 
 use crate::context::cluster_record::{self, COPIES_KEY, PROGRAM_KEY, RETENTION_KEY, Record, Retention};
 use crate::context::condition::{self, Condition};

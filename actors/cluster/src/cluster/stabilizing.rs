@@ -61,9 +61,10 @@ async fn next_look(node: &Weak<NodeCore>) -> Option<Arc<NodeCore>> {
 /// The claimant's part: begins a round if one is due, and takes it as far as the members are.
 async fn lead(node: &NodeCore, open: &mut Option<Round>) {
     let (age, interval) = node.modules.times.age_and_interval();
+    let is_due = age >= interval || node.modules.times.had_earlier_release();
     let view = node.ring.load_full();
     let state = view.state();
-    if open.is_none() && age < interval || state.claimant() != Some(node.id) || node.is_outside() {
+    if open.is_none() && !is_due || state.claimant() != Some(node.id) || node.is_outside() {
         *open = None;
         return;
     }

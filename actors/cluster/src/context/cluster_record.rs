@@ -1,6 +1,6 @@
 //! What belongs to the cluster, and not to the settings of a node: its number of copies, its modules, its retention,
-//! and the keys that it has lost. The record is a namespace of the metadata. This module has its format, and the form in which
-//! requests read it.
+//! and the keys that it has lost. The record is a namespace of the metadata. This module has its format, and the form
+//! in which requests read it.
 
 use crate::context::node_core::NodeCore;
 use crate::context::refusal::AdministrationRefusal;

@@ -6,7 +6,7 @@ use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::{Before, ClusterState, Status};
 use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::internal::Horizon;
-use ringwork_core::internal::confirmed::{ConfirmedClock, JUMP_MS_MAX};
+use ringwork_core::internal::confirmed::{ConfirmedClock, JUMP_MS_MAX, MajorityTime};
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::features::{LATE_MESSAGES, STABLE_TIME};
 use ringwork_core::internal::stability::{Stability, round_interval_ms};
@@ -85,6 +85,8 @@ pub struct Times {
     earlier_run_ms: AtomicU64,
     had_earlier_release: AtomicBool,
     linked_cluster: AtomicU64,
+    /// How far this node's clock is ahead of the other members, if that is more than a jump.
+    lead_ms: AtomicU64,
     /// `None` until the node has opened its store.
     state: Mutex<Option<State>>,
     pub(crate) comparisons: Mutex<Comparisons>,
@@ -124,8 +126,13 @@ pub(crate) fn obstacle(node: &NodeCore) -> Option<&'static str> {
 
 impl Times {
     /// Reads what the last run has stored. `knows_uptime` is false for a new data directory, and if an operator has
-    /// removed the file `uptime` to use old data all the same.
-    pub fn open(node: &NodeCore, kept: TombstonesKept, knows_uptime: bool) -> Result<(), StoreError> {
+    /// removed the file `uptime` to use old data all the same. `is_intact` is false if the store may have lost rows.
+    pub fn open(
+        node: &NodeCore,
+        kept: TombstonesKept,
+        knows_uptime: bool,
+        is_intact: bool,
+    ) -> Result<(), StoreError> {
         let times = &node.modules.times;
         times.earlier_run_ms.store(ringwork_store::last_commit_ms(&*node.store)?, Ordering::Relaxed);
 
@@ -135,7 +142,8 @@ impl Times {
             read => read?,
         };
         let cluster = node.ring.load().state().cluster();
-        let of_earlier_release = Stability { has_clock_expiry: knows_uptime, ..Stability::new(cluster) };
+        let of_earlier_release =
+            Stability { has_clock_expiry: knows_uptime && is_intact, ..Stability::new(cluster) };
         let mut row = stored.clone().unwrap_or(Row {
             stability: of_earlier_release,
             confirmed_ms: None,
@@ -185,10 +193,7 @@ impl Times {
             let stability = &mut state.row.stability;
             stability.has_clock_expiry |= has_earlier_release;
             let Some(confirmed_ms) = state.row.confirmed_ms else { return };
-            node.cluster_clock.set_floor(confirmed_ms);
-            if before_ms > Some(confirmed_ms + JUMP_MS_MAX) {
-                node.hybrid.go_back();
-            }
+            Self::adjust_clocks(node, majority, before_ms, confirmed_ms);
 
             if !members.contains(&node.id) || node.is_outside() {
                 stability.own_ms = None;
@@ -196,6 +201,26 @@ impl Times {
                 stability.confirm(confirmed_ms);
             }
         });
+    }
+
+    /// Brings the node's other clocks in line with the confirmed time, which was `before_ms` a moment ago.
+    fn adjust_clocks(
+        node: &NodeCore,
+        majority: Option<MajorityTime>,
+        before_ms: Option<u64>,
+        confirmed_ms: u64,
+    ) {
+        if confirmed_ms > node.clock.wall_ms() + JUMP_MS_MAX {
+            node.hybrid.expect_leap();
+        }
+        node.cluster_clock.set_floor(confirmed_ms);
+        if before_ms > Some(confirmed_ms + JUMP_MS_MAX) {
+            node.hybrid.go_back();
+        }
+
+        let reached_ms = majority.map_or(u64::MAX, |majority| majority.reached_ms.max(confirmed_ms));
+        let lead_ms = node.clock.wall_ms().saturating_sub(reached_ms);
+        node.modules.times.lead_ms.store(if lead_ms > JUMP_MS_MAX { lead_ms } else { 0 }, Ordering::Relaxed);
     }
 
     /// Changes the state, publishes its times, and submits it to the store if that is due.
@@ -213,7 +238,8 @@ impl Times {
         }
         let result = change(state);
         if let Some(confirmed_ms) = state.row.confirmed_ms {
-            state.row.stability.follow_clock(confirmed_ms);
+            // After a long downtime the confirmed time lags, and the times of the others are not from the future.
+            state.row.stability.follow_clock(confirmed_ms.max(node.clock.wall_ms()));
         }
 
         let State { row, stored, .. } = state;
@@ -300,6 +326,11 @@ impl Times {
         )
     }
 
+    /// Whether an earlier release has run in the cluster since the last round.
+    pub(crate) fn had_earlier_release(&self) -> bool {
+        self.had_earlier_release.load(Ordering::Relaxed)
+    }
+
     /// How much longer than their modules ask for tombstones are kept at present.
     pub fn tombstones_held(&self) -> Duration {
         self.age_and_interval().0
@@ -312,6 +343,13 @@ impl Times {
 }
 
 impl NodeCore {
+    /// The wall clock, unless the other members show that it is far ahead. Unlike the confirmed time, this does not lag
+    /// after a long downtime.
+    #[doc(hidden)]
+    pub fn majority_ms(&self) -> u64 {
+        self.clock.wall_ms().saturating_sub(self.modules.times.lead_ms.load(Ordering::Relaxed))
+    }
+
     /// A part of the cluster's id, if it has ever had a link. Readers can then come with positions of another cluster.
     #[doc(hidden)]
     pub fn linked_cluster(&self) -> Option<NonZeroU64> {
@@ -322,8 +360,7 @@ impl NodeCore {
     /// that are down, so it goes by what it has stored.
     #[doc(hidden)]
     pub fn records_late_messages(&self) -> bool {
-        !self.modules.times.had_earlier_release.load(Ordering::Relaxed)
-            || self.metadata.is_active(LATE_MESSAGES)
+        !self.modules.times.had_earlier_release() || self.metadata.is_active(LATE_MESSAGES)
     }
 
     /// The times by which this node may destroy data. They are up to a second old.

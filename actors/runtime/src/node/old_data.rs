@@ -225,7 +225,8 @@ impl OldDataCheck {
             let [latest, previous] = known.heard.entry(from).or_default();
             *previous = latest.replace(own).filter(|(boot, _)| *boot != own.0).or(*previous);
 
-            // One clock that is far ahead must not end a node. If tombstones wait for this node, no absence is too long.
+            // One clock that is far ahead must not end a node. If tombstones wait for this node, no absence is too
+            // long.
             let now_ms = keep.map_or(0, |_| now_ms.min(node.clock.wall_ms()));
             known.uptime.merge_majority(&uptime, now_ms, self.retention())
         };
@@ -257,10 +258,10 @@ impl OldDataCheck {
             seconds => format!("{:.1} days", seconds as f64 / 86_400.0),
         };
         node.end(Ending::Failed(format!(
-            "this node was away for too long, or has an old copy of its data: that is {ago} old, and node {} keeps its \
-             tombstones for less time, so deleted data would come back. Way out: move 'store' out of its data directory and \
-             start it with --rebuild. If several nodes say this, read docs/failures.md first: they may have the only \
-             copies of some data. To use its data all the same, remove the file 'uptime' there",
+            "this node was away for too long, or has an old copy of its data: that is {ago} old, and node {} \
+             keeps its tombstones for less time, so deleted data would come back. Way out: move 'store' out of its \
+             data directory and start it with --rebuild. If several nodes say this, read docs/failures.md first: they \
+             may have the only copies of some data. To use its data all the same, remove the file 'uptime' there",
             node.name_of(witness)
         )));
     }

@@ -91,7 +91,8 @@ impl NodeBuilder {
         losses::serve(&core);
 
         let uptime_file = directory.file("uptime");
-        Times::open(&core, kept, uptime_file.as_ref().is_some_and(|file| file.exists()))?;
+        let knows_uptime = uptime_file.as_ref().is_some_and(|file| file.exists());
+        Times::open(&core, kept, knows_uptime, last_run.is_some() && !is_damaged)?;
         let old_data = OldDataCheck::open(&core, uptime_file, kept.on_disk, last_run)?;
         let mut run_time_settings = self.settings;
         run_time_settings.extend(self.automation.into_iter().flat_map(|it| Automation::install(&core, it)));

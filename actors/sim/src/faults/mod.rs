@@ -43,8 +43,8 @@ pub fn between(draw: &mut Draw, least_ms: u64, most_ms: u64) -> Duration {
     Duration::from_millis(least_ms + draw.below(most_ms - least_ms + 1))
 }
 
-/// How long a part of the network is cut off. Some cuts outlast the tombstones of a run, and the age at which a write is
-/// refused.
+/// How long a part of the network is cut off. Some cuts outlast the tombstones of a run, and the age at which a write
+/// is refused.
 fn duration_of_cut(draw: &mut Draw) -> Duration {
     let most_ms = if draw.one_in(4) { 40_000 } else { 12_000 };
     between(draw, 200, most_ms)

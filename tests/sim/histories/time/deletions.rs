@@ -1,5 +1,5 @@
-//! Each key is written once, and most are deleted a while later. In the end no deleted key is back (P3), no other key is
-//! gone (P19), and the tombstones have expired.
+//! Each key is written once, and most are deleted a while later. In the end no deleted key is back (P3), no other key
+//! is gone (P19), and the tombstones have expired.
 
 use super::super::{Calls, EveryField, ID, Write, object};
 use super::{Faults, any_node, plan_of, until};

@@ -192,7 +192,8 @@ impl Run {
         self.senders.set(self.senders.get() - 1);
     }
 
-    /// Each user has a reader with pages, one with streams, and one with pages who is often away or takes few at a time.
+    /// Each user has a reader with pages, one with streams, and one with pages who is often away or takes few at a
+    /// time.
     async fn follow(&self, world: &World, number: usize) {
         let mut draw = world.draw();
         let user = USERS[number / 3];

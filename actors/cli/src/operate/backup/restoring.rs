@@ -287,8 +287,8 @@ fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, i
     if manifest.cluster == cluster.cluster {
         warn(
             "the backup is of this cluster. What was changed or deleted here since then stays as it is; to get deleted \
-             data back, use --undelete. But a deletion is remembered only while its tombstone is kept, by default for ten \
-             days: an older backup brings back what was deleted before that",
+             data back, use --undelete. But a deletion is remembered only while its tombstone is kept, by default for \
+             ten days: an older backup brings back what was deleted before that",
         );
     }
     let is_secured = |entries: &[Entry]| {
