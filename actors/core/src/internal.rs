@@ -3,6 +3,7 @@
 #![allow(missing_docs)]
 
 pub use crate::draw::Draw;
+pub use crate::knobs::removals::shorten_removals;
 pub use crate::module::horizon::Horizon;
 pub use crate::replication::job_owner::JobOwner;
 

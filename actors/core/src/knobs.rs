@@ -3,12 +3,10 @@
 
 use siphasher::sip::SipHasher13;
 use std::cell::Cell;
-use std::time::Duration;
 
 thread_local! {
     static IS_SIMULATED: Cell<bool> = const { Cell::new(false) };
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
-    static REMOVALS_KEPT: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
 /// Says whether a simulation runs on this thread.
@@ -35,15 +33,23 @@ pub fn bound(name: &str, usual: usize) -> usize {
     }
 }
 
-/// Makes modules of items on this thread keep their removals only for this long. `None` restores the usual time.
-#[doc(hidden)]
-pub fn shorten_removals(kept: Option<Duration>) {
-    REMOVALS_KEPT.set(kept);
-}
+/// How long modules of items keep their removals. No run is as long as the usual time.
+pub(crate) mod removals {
+    use std::cell::Cell;
+    use std::time::Duration;
 
-/// How long modules of items keep their removals.
-pub(crate) fn removals_kept(usual: Duration) -> Duration {
-    REMOVALS_KEPT.get().unwrap_or(usual)
+    thread_local! {
+        static KEPT: Cell<Option<Duration>> = const { Cell::new(None) };
+    }
+
+    /// Makes modules of items on this thread keep their removals only for this long. `None` restores the usual time.
+    pub fn shorten_removals(kept: Option<Duration>) {
+        KEPT.set(kept);
+    }
+
+    pub(crate) fn kept(usual: Duration) -> Duration {
+        KEPT.get().unwrap_or(usual)
+    }
 }
 
 #[cfg(test)]

@@ -345,7 +345,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     }
 
     fn forgets_deletions_after(_: &()) -> Option<Duration> {
-        Some(crate::knobs::removals_kept(REMOVAL_KEPT))
+        Some(crate::knobs::removals::kept(REMOVAL_KEPT))
     }
 
     fn handle_command(

@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use ringwork::kv::{BucketProps, Content, Deleted, Kv, KvConfig, PutRequest, Request};
 use ringwork::prelude::*;
 use ringwork_core::ids::Partition;
-use ringwork_core::knobs;
+use ringwork_core::internal::shorten_removals;
 use ringwork_core::module::testing::Draw;
 use ringwork_sim::faults::between;
 use ringwork_sim::service::{Clients, Later};
@@ -49,13 +49,13 @@ pub fn run(seed: u64, readable: bool) -> Report {
         world::run(plan_of(seed, F::Module::SERVICE), service, readable)
     }
 
-    knobs::shorten_removals(Some(KEPT));
+    shorten_removals(Some(KEPT));
     let report = match seed % 20 {
         18 => of::<EveryField>(seed, readable),
         19 => of::<Flags>(seed, readable),
         _ => of::<Kv>(seed, readable),
     };
-    knobs::shorten_removals(None);
+    shorten_removals(None);
     report
 }
 

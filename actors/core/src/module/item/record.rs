@@ -168,7 +168,7 @@ impl<I: ItemFields> Record<I> {
     /// When it can be deleted; `None` while it is of use.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         let removed_ms = self.is_removed.then(|| self.removed_at.milliseconds());
-        let kept_ms = || knobs::removals_kept(REMOVAL_KEPT).as_millis() as u64;
+        let kept_ms = || knobs::removals::kept(REMOVAL_KEPT).as_millis() as u64;
         let ended_ms = match (removed_ms.or_else(|| self.job()?.done_ms()), self.expires_ms()) {
             (Some(removed_ms), _) => removed_ms.saturating_add(kept_ms()),
             (None, 0) => return None,
