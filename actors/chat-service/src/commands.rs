@@ -267,7 +267,7 @@ pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
     let mut output = std::io::stdout();
     match arguments.command {
         AnyCommand::Released(command) => super::run_command(ChatArguments { command }).await,
-        AnyCommand::Delete(arguments) => delete::run(arguments, &mut output, &mut std::io::stderr()).await,
+        AnyCommand::Delete(arguments) => delete::run(arguments, &mut output).await,
         AnyCommand::Open(arguments) => open::run(arguments).await,
     }
 }

@@ -103,7 +103,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
             web::resource(MESSAGES)
                 .route(web::post().to(messages::send))
                 .route(web::get().to(messages::get))
-                .route(web::delete().to(messages::delete))
+                .route(web::delete().to(messages::deletion::delete))
                 .default_service(web::to(|request: HttpRequest| async move {
                     Problem::method(request.method().as_str(), "GET, HEAD, POST, DELETE").response()
                 })),

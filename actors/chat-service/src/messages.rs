@@ -1,7 +1,8 @@
-//! The chat routes: send, get and delete. Each validates its input, calls the chat service and translates the result.
+//! The chat routes: send and get. Each validates its input, calls the chat service and translates the result.
 //! The chat module defines messages and how pages are merged.
 
 pub(super) mod batch;
+pub(super) mod deletion;
 mod keyed;
 pub(super) mod polling;
 pub(super) mod visitors;
@@ -203,7 +204,7 @@ async fn send_with_id(
     let (after, before) = (id.previous(), id.next());
     let own = PageQuery { user: user.to_owned(), after, before, limit: 1, backward: false };
     let known = read_page(state, own, bounds).await?.page;
-    if known.items.iter().any(|item| item.id() == id && item.content() != Some(&content)) {
+    if known.items.iter().any(|item| item.id() == id && item.content().is_some_and(|its| *its != content)) {
         state.core.telemetry.merge_conflicts.increment();
         return Err(reused_key(id));
     }
@@ -440,7 +441,14 @@ async fn page_backward(
             return Err(Problem::bad_request("bad-position", detail));
         }
     };
-    let Page { page, degraded } = read_page(state, query, bounds).await?;
+    let mut read = read_page(state, query, bounds).await?;
+    if read.page.more && read.page.items.iter().all(|item| item.content().is_none()) {
+        let before =
+            Box::pin(deletion::end_of_messages(state, user, read.page.next_before(), bounds)).await?;
+        read = read_page(state, newest(user, before, limit), bounds).await?;
+    }
+
+    let Page { page, degraded } = read;
     let next = page.next_before().map(|before| Cursor::Backward { before }.text());
     show(state, user, Shown { items: &page.items, next, degraded, ..Shown::default() })
 }
@@ -497,69 +505,6 @@ fn show(state: &AppState, user: &str, shown: Shown<'_>) -> Result<HttpResponse, 
     page.push(b'}');
     let body = state.answers.hold(page).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
     Ok(json_answer(StatusCode::OK, body))
-}
-
-pub(super) async fn delete(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
-    try_delete(&state, &request).await.unwrap_or_else(Problem::response)
-}
-
-async fn try_delete(state: &AppState, request: &HttpRequest) -> Result<HttpResponse, Problem> {
-    let user = user_of(request)?;
-    let query = Query::parse(request, &["through"])?;
-    let bounds = Bounds::new(state, query.quorum(state.request_timeout)?);
-    let Some(text) = query.get("through") else {
-        let detail =
-            "give ?through=ID, the last message to delete: all messages up to it are deleted permanently";
-        return Err(Problem::bad_request("missing-parameter", detail));
-    };
-    let through: MessageId = text.parse().map_err(|error| {
-        Problem::bad_request("bad-position", format!("through is not a message id: {error}"))
-    })?;
-    let latest_ms = state.core.clock.wall_ms() + CLOCK_AHEAD_MS_MAX;
-    if through.time_ms() > latest_ms {
-        let detail = "through is more than five minutes in the future; future messages cannot be deleted";
-        return Err(Problem::bad_request("bad-position", detail));
-    }
-    // If `through` is an alias, the message's current id is above the mark. Delete that message separately, and keep
-    // the messages between the two ids.
-    if let Some(ChatItem::Keyed { key, id, aliases, content: Some(_), .. }) =
-        aliased(state, &user, through, bounds).await?
-    {
-        let gone = ChatItem::Keyed { user: user.clone(), key, id, aliases, content: None };
-        merge_deletion(state, &user, gone, bounds).await?;
-    }
-    merge_deletion(state, &user, ChatItem::Mark { user: user.clone(), through }, bounds).await?;
-    Ok(HttpResponse::NoContent().finish())
-}
-
-async fn merge_deletion(state: &AppState, user: &str, item: ChatItem, bounds: Bounds) -> Result<(), Problem> {
-    let written = merge(state, user, item, bounds).await?;
-    match (&written.verdict, written.declined) {
-        (Verdict::Done, _) | (Verdict::Declined, Some(Merged::Absorbed)) => Ok(()),
-        (Verdict::Refused(refusal), _) => Err(Problem::refused(refusal)),
-        _ => Err(Problem::unknown("too few replicas confirmed; delete again to make sure")),
-    }
-}
-
-/// The message of which `id` is an alias.
-async fn aliased(
-    state: &AppState,
-    user: &str,
-    id: MessageId,
-    bounds: Bounds,
-) -> Result<Option<ChatItem>, Problem> {
-    let command = ChatCommand::Aliased { user: user.to_owned(), id };
-    match chat(state)?
-        .key(user.as_bytes())
-        .quorum(bounds.quorum)
-        .within(bounds.left(state))
-        .read(command)
-        .await?
-    {
-        Ok(ReadResult { reply: ChatReply::Aliased(item), .. }) => Ok(item),
-        Ok(_) => Ok(None),
-        Err(failure) => Err(failure.into()),
-    }
 }
 
 /// The reader of a stream; `None` if the request names no start.

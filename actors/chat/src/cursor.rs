@@ -168,7 +168,7 @@ impl Position {
         let mut items = Vec::with_capacity(page.items.len());
         let mut cut = false;
         for item in page.items {
-            let is_new = !is_known(|hash| known.contains(hash), &item);
+            let is_new = !is_known(|hash| known.contains(hash), &item) && !item.is_tombstone();
             if is_new && !take(&item) {
                 cut = true;
                 break;

@@ -68,7 +68,29 @@ fn join_content(one: Option<Content>, other: Option<Content>) -> Option<Content>
     Some(one?.min(other?))
 }
 
+impl Content {
+    /// Whether this stands for a deleted message with that id. No client can send it, and it wins every join.
+    #[inline]
+    pub(crate) fn is_tombstone(&self, id: MessageId) -> bool {
+        self.text.is_empty() && self.from.is_none() && id.is_client_minted()
+    }
+}
+
 impl ChatItem {
+    /// Deletes one message whose id is from a client. A mark cannot do that for an id from the future: it would also
+    /// delete what is sent until then through a node that does not know it. The tombstone is stored and read like a
+    /// message, until a mark passes it.
+    #[doc(hidden)]
+    pub fn tombstone(user: &str, id: MessageId) -> Self {
+        debug_assert!(id.is_client_minted());
+        Self::Message { user: user.to_owned(), id, content: Content { text: String::new(), from: None } }
+    }
+
+    #[inline]
+    pub(crate) fn is_tombstone(&self) -> bool {
+        matches!(self, Self::Message { id, content, .. } if content.is_tombstone(*id))
+    }
+
     /// The position in the log; for a mark the last id that it deletes.
     pub fn id(&self) -> MessageId {
         match self {
@@ -87,7 +109,7 @@ impl ChatItem {
     /// The content, if there is any.
     pub fn content(&self) -> Option<&Content> {
         match self {
-            Self::Message { content, .. } => Some(content),
+            Self::Message { id, content, .. } => (!content.is_tombstone(*id)).then_some(content),
             Self::Keyed { content, .. } => content.as_ref(),
             Self::Mark { .. } => None,
         }

@@ -10,7 +10,7 @@
 //! | 1 mark | nothing | the last deleted id |
 //! | 2 key | the idempotency key | id, aliases, deleted |
 //! | 3 alias | the alias | the id that it stands for, the key |
-//! | 4 message | the id, then the idempotency key if there is one | content, aliases |
+//! | 4 message | the id, then the idempotency key if there is one | content, aliases; an empty text in a tombstone |
 //!
 //! The key of a message row includes the idempotency key. So a message and a keyed message with the same id, which no
 //! node creates, are two rows and do not overwrite each other. Users with deleted rows that still must be removed are
@@ -35,6 +35,7 @@ const KEY: u8 = 2;
 const ALIAS: u8 = 3;
 const MESSAGE: u8 = 4;
 const ID_BYTES: usize = 20;
+const TOMBSTONE_BYTES_MAX: usize = 32;
 /// The name of a row in errors.
 const ROW: &str = "a stored row of chat";
 /// At this position, an escaped user has 0x00 0x00 (its end) or 0x00 0xff (a NUL), but never 0x00 0x01.
@@ -314,6 +315,14 @@ pub(crate) fn decode_row<T: Wire>(value: &[u8]) -> Result<Option<T>, StoreError>
         count_unreadable();
     }
     Ok(row)
+}
+
+/// Whether a message row is only the tombstone of its message. Most rows need not be decoded for that.
+pub(crate) fn is_tombstone(id: MessageId, value: &[u8]) -> bool {
+    let message = || read_stored::<StoredMessage>(ROW, value).ok().flatten();
+    id.is_client_minted()
+        && value.len() <= TOMBSTONE_BYTES_MAX
+        && message().is_some_and(|message| message.content.is_tombstone(id))
 }
 
 pub(crate) fn read_mark(read: &dyn Read, user: &str) -> Result<Option<MessageId>, StoreError> {

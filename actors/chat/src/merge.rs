@@ -73,6 +73,8 @@ impl Chat {
             match before.map_or(Ok(None), |row| layout::decode_row::<StoredMessage>(&row))? {
                 None => (None, Merged::Changed),
                 Some(before) if before.content == content => return Ok(Merged::Unchanged),
+                Some(before) if before.content.is_tombstone(id) => return Ok(Merged::Absorbed),
+                Some(before) if content.is_tombstone(id) => (Some(before.content), Merged::Changed),
                 Some(before) if before.content < content => return Ok(Merged::Conflicting),
                 Some(before) => (Some(before.content), Merged::Conflicting),
             }

@@ -54,7 +54,8 @@ impl Span {
 pub struct PageReply {
     /// All messages up to this id are deleted.
     pub mark: Option<MessageId>,
-    /// The messages with and without key, in ascending order of their ids.
+    /// The messages with and without key, in ascending order of their ids. One without
+    /// [content](ChatItem::content) is deleted.
     pub items: Vec<SharedItem>,
     /// The range in which the page has all messages.
     pub covered: Span,
@@ -254,7 +255,7 @@ pub fn resolve(
             joined.insert(identity, whole);
         }
     }
-    joined.retain(|_, item| mark < Some(item.id()) && item.content().is_some());
+    joined.retain(|_, item| mark < Some(item.id()) && (item.content().is_some() || item.is_tombstone()));
     let repairs = repairs(query, pages, &spans, mark, &joined);
     let (mut covered, end) = common_span(query, pages, &spans, mark);
     for (identity, place) in

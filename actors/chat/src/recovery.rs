@@ -1,11 +1,11 @@
 //! Undelete and rollback of logs. A delete mark never moves back, so deleted messages return with new ids just above
-//! it. Single messages cannot be deleted, so a rollback deletes a log that has others than the backup, and undeletes
+//! it. Other than those from the future, single messages cannot be deleted. So a rollback deletes a log that has others than the backup, and undeletes
 //! it.
 
 use crate::id::MessageId;
 use crate::item::ChatItem;
 use ringwork_core::module::recovery::{Finding, Goal, Rules, Verdict};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The rules, with what they know of the log that is being compared.
 pub struct Logs {
@@ -32,6 +32,8 @@ struct Log {
     is_behind: bool,
     is_rewritten: bool,
     undeleted: Undeleted,
+    /// The undeleted messages that are dated after the mark. They have tombstones under their first ids.
+    returned: BTreeSet<MessageId>,
 }
 
 /// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the
@@ -60,6 +62,25 @@ impl Undeleted {
                 .to_owned());
         }
         Ok(())
+    }
+}
+
+impl Log {
+    /// A tombstone keeps its id, so its message returns just above the mark, like the others.
+    fn return_from_tombstone(&mut self, saved: &ChatItem) -> Verdict<ChatItem> {
+        let ChatItem::Message { user, id, content } = saved.clone() else {
+            return Finding::Untouched.with(None);
+        };
+
+        // If the log is written anew, the message gets its place only if the new mark passes the tombstone.
+        self.tail = self.tail.max(Some(id));
+        self.is_pinned = true;
+
+        let id = id.recovered(id.start(), self.mark.unwrap_or(id));
+        if self.returned.contains(&id) {
+            return Finding::Untouched.with(None);
+        }
+        Finding::Added.with(Some(ChatItem::Message { user, id, content }))
     }
 }
 
@@ -111,7 +132,24 @@ impl Rules for Logs {
         current: Option<&ChatItem>,
     ) -> Result<Verdict<ChatItem>, String> {
         let log = &mut self.log;
-        log.tail = log.tail.max(saved.map(ChatItem::id)).max(current.map(ChatItem::id));
+        let id = saved.map(ChatItem::id).max(current.map(ChatItem::id));
+        if let Some((saved, _)) = saved.zip(current).filter(|(_, current)| current.is_tombstone()) {
+            return Ok(log.return_from_tombstone(saved));
+        }
+
+        // A mark in the future would also delete new messages, so a client's id from there gets a tombstone.
+        if let Some(id) = id.filter(|id| id.is_client_minted() && id.time_ms() > self.goal.now_ms) {
+            let is_there = |item: &&ChatItem| item.content().is_some() && Some(id) > log.mark;
+            match (saved, current.filter(is_there)) {
+                (None, Some(current)) if self.goal.is_rollback => {
+                    return Ok(Finding::Removed.with(Some(ChatItem::tombstone(current.user(), id))));
+                }
+                (Some(saved), Some(current)) if saved != current => log.tail = log.tail.max(Some(id)),
+                _ => {}
+            }
+        } else {
+            log.tail = log.tail.max(id);
+        }
         if let Some(ChatItem::Mark { through, .. }) = current {
             log.mark = Some(*through);
         }
@@ -123,6 +161,8 @@ impl Rules for Logs {
             log.outdated = current.map(|current| current.user().to_owned());
         }
         if let (None, Some(other)) = (saved, current.filter(|_| content.is_some())) {
+            let is_dated_later = log.mark.is_some_and(|mark| other.id().sent_ms() >= mark.time_ms());
+            log.returned.extend(Some(other.id()).filter(|id| id.is_recovered() && is_dated_later));
             log.is_pinned |= Some(other.id()) <= log.mark.map(after_recovered);
             log.is_behind |= Some(other.id()) <= log.saved_mark && !self.goal.is_rollback;
         }

@@ -276,13 +276,13 @@ fn older_than(
     Ok(found)
 }
 
-/// Visits the id of each message, and the size of its row.
+/// Visits the id and the row of each message or tombstone.
 fn newest_first(
     read: &dyn Read,
     user: &str,
     after: Option<MessageId>,
     through: MessageId,
-    visit: &mut dyn FnMut(MessageId, usize) -> Flow,
+    visit: &mut dyn FnMut(MessageId, &[u8]) -> Flow,
 ) -> Result<(), StoreError> {
     let prefix = layout::user_prefix(user).len();
     let range = layout::message_range(user, after, through);
@@ -290,7 +290,7 @@ fn newest_first(
         .get(prefix..)
         .and_then(layout::parse_row)
     {
-        Some(Row::Message { id, .. }) => visit(id, value.len()),
+        Some(Row::Message { id, .. }) => visit(id, value),
         _ => Flow::Continue(()),
     })
 }
@@ -323,7 +323,7 @@ impl Counting<'_> {
         let mut counted = Counted::Through(None);
         // At least one row, so that every run makes progress.
         let mut visited = 0;
-        newest_first(read, user, after, last, &mut |id, bytes| {
+        newest_first(read, user, after, last, &mut |id, row| {
             if self.position.counted >= self.keep {
                 counted = Counted::Through(Some(id));
                 return Flow::Break(());
@@ -333,8 +333,8 @@ impl Counting<'_> {
                 return Flow::Break(());
             }
             visited += 1;
-            *self.left = self.left.saturating_sub(1 + (bytes / BYTES_LIKE_A_ROW) as u64);
-            self.position.counted += 1;
+            *self.left = self.left.saturating_sub(1 + (row.len() / BYTES_LIKE_A_ROW) as u64);
+            self.position.counted += u64::from(!layout::is_tombstone(id, row));
             self.position.below = Some(id);
             Flow::Continue(())
         })?;

@@ -6,3 +6,4 @@ mod reading;
 mod sending;
 mod sweeping;
 mod telling;
+mod tombstones;

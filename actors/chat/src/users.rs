@@ -46,7 +46,7 @@ struct First {
 fn first_row(snapshot: &Snapshot, range: &KeyRange) -> Result<Option<First>, StoreError> {
     let mut first = None;
     snapshot.scan(range, Direction::Ascending, &mut |key, value| {
-        // Only the values of marks are used, and these are short.
+        // Only the values of marks and tombstones are used, and these are short.
         let value = value.get(..value.len().min(64)).unwrap_or_default().to_vec();
         first = Some(First { key: key.to_vec(), value });
         Flow::Break(())
@@ -56,9 +56,13 @@ fn first_row(snapshot: &Snapshot, range: &KeyRange) -> Result<Option<First>, Sto
 
 /// Whether the user has a message that is not deleted. `first` is the user's first row.
 fn has_messages(snapshot: &Snapshot, user: &str, end: usize, first: &First) -> Result<bool, StoreError> {
+    let is_tombstone = |key: &[u8], value: &[u8]| match key.get(end..).and_then(layout::parse_row) {
+        Some(StoredRow::Message { id, .. }) => layout::is_tombstone(id, value),
+        _ => false,
+    };
     let mark = match first.key.get(end..).and_then(layout::parse_row) {
         // A mark would be the first row, so there is none.
-        Some(StoredRow::Message { .. }) => return Ok(true),
+        Some(StoredRow::Message { .. }) if !is_tombstone(&first.key, &first.value) => return Ok(true),
         Some(StoredRow::Mark) => layout::decode_row::<StoredMark>(&first.value)?.map(|mark| mark.through),
         _ => None,
     };
@@ -66,7 +70,13 @@ fn has_messages(snapshot: &Snapshot, user: &str, end: usize, first: &First) -> R
     if messages.is_empty() {
         return Ok(false);
     }
-    Ok(first_row(snapshot, &messages)?.is_some())
+
+    let mut has_messages = false;
+    snapshot.scan(&messages, Direction::Ascending, &mut |key, value| {
+        has_messages = !is_tombstone(key, value);
+        if has_messages { Flow::Break(()) } else { Flow::Continue(()) }
+    })?;
+    Ok(has_messages)
 }
 
 impl Question<Chat> for UserList {

@@ -188,6 +188,8 @@ pub enum Mutant {
     OnlyLookBack,
     /// The record of late messages stays behind when a partition moves.
     LeaveLateRows,
+    /// A chat log is deleted through a client's id from the future with a mark at that id.
+    MarkTheFuture,
 }
 
 impl Mutant {
@@ -203,6 +205,7 @@ impl Mutant {
         (Self::ExpireByOwnClock, "readers"),
         (Self::OnlyLookBack, "readers"),
         (Self::LeaveLateRows, "readers"),
+        (Self::MarkTheFuture, "readers"),
         (Self::ChangeStaleMetadata, "metadata"),
         (Self::RemoveNewerVersion, "search"),
         (Self::KeepRemovedMembers, "datatypes"),

@@ -2,9 +2,6 @@
 
 use super::user_path;
 use awc::http::Method;
-use ringwork_chat::MessageId;
-use ringwork_chat::limits::CURSOR_LOOK_BACK_MS;
-use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
@@ -32,11 +29,7 @@ pub(super) struct DeleteArguments {
     node: NodeArguments,
 }
 
-pub(super) async fn run(
-    arguments: DeleteArguments,
-    output: &mut dyn Write,
-    errors: &mut dyn Write,
-) -> Result<(), CliError> {
+pub(super) async fn run(arguments: DeleteArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let DeleteArguments { user, mut through, all, node } = arguments;
     let (client, path) = (node.client()?, user_path(&user, "messages")?);
     if all {
@@ -52,17 +45,6 @@ pub(super) async fn run(
         client
             .ask(Method::DELETE, &format!("{path}{}", query_string(&[("through", id.clone())])), &[], None)
             .await?;
-
-        let time_ms = id.parse().map_or(0, |id: MessageId| id.time_ms());
-        let ahead_ms = time_ms.saturating_sub(Clock::system().wall_ms());
-        if ahead_ms > CURSOR_LOOK_BACK_MS {
-            let _ = writeln!(
-                errors,
-                "warning: this id is {} s ahead of the clock. Until then, the deletion also removes new messages that \
-                 are stored by a node which is cut off from the others",
-                ahead_ms / 1000
-            );
-        }
     }
 
     let line = match &through {

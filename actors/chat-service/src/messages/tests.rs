@@ -102,6 +102,44 @@ fn deleting_by_an_id_that_a_message_had_deletes_the_message_and_nothing_above_th
 }
 
 #[test]
+fn deleting_through_an_id_from_the_future_spares_what_is_sent_afterwards() {
+    before_a_node_is_ready(async |state| {
+        let app = init_service(App::new().app_data(state.clone()).configure(crate::routes)).await;
+        let bounds = || Bounds::new(&state, (Default::default(), Duration::from_secs(60)));
+        let content = |text: &str| Content { text: text.into(), from: None };
+        let get = async |query: &str| -> Value {
+            let uri = format!("/chat/users/anna/messages{query}");
+            read_body_json(call_service(&app, TestRequest::with_uri(&uri).to_request()).await).await
+        };
+
+        let ahead_ms = state.core.clock.wall_ms() + 200_000;
+        let uuid =
+            |number| format!("{:08x}-{:04x}-7000-8000-{number:012x}", ahead_ms >> 16, ahead_ms & 0xffff);
+        let ahead = Vec::from_iter(
+            (0..150).map(|number| MessageId::from_uuid(uuid(number).parse().unwrap()).unwrap()),
+        );
+        for id in &ahead {
+            assert!(send_with_id(&state, "anna", *id, content("ahead"), bounds()).await.is_ok());
+        }
+        let uri = format!("/chat/users/anna/messages?through={}", ahead[149]);
+        let gone = call_service(&app, TestRequest::with_uri(&uri).method(Method::DELETE).to_request()).await;
+        assert_eq!(gone.status(), 204);
+        assert_eq!(get("?before=end&limit=1").await["next"], Value::Null);
+
+        // A node that is cut off does not know of the deletion.
+        let later =
+            ChatItem::Message { user: "anna".into(), id: id(ahead_ms - 100_000), content: content("later") };
+        merge(&state, "anna", later, bounds()).await.unwrap();
+        assert_eq!(texts(&get("?limit=1000").await), ["later"]);
+        assert_eq!(texts(&get("?before=end&limit=1").await), ["later"]);
+
+        let again = send_with_id(&state, "anna", ahead[0], content("ahead"), bounds()).await.err().unwrap();
+        let answer = again.response().into_body().try_into_bytes().unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&answer).unwrap()["code"], "deleted");
+    });
+}
+
+#[test]
 fn a_message_is_shown_with_its_texts_and_a_time_of_four_digits_of_a_year() {
     let shown = |id: MessageId, from: Option<&str>| {
         let content = Content { text: "a \"b\"\n".into(), from: from.map(str::to_owned) };

@@ -14,7 +14,7 @@ const HAS_REWIND: u8 = 2;
 const HAS_SEEN_FUTURE: u8 = 4;
 const HAS_CLUSTER: u8 = 8;
 const REWIND_WORDS: usize = 3;
-const SHOWN_MAX: usize = 64;
+pub(super) const SHOWN_MAX: usize = 64;
 /// The most words that a cursor has besides its hashes.
 pub(crate) const WORDS_MAX: usize = 2 + REWIND_WORDS + N_VAL_MAX + SHOWN_MAX;
 

@@ -262,7 +262,7 @@ fn message_at(read: &dyn Read, user: &str, id: MessageId) -> Result<Option<ChatI
         backward: false,
     };
     let page = page::read_page(read, &query, PageBounds::default())?;
-    Ok(page.items.first().map(|item| ChatItem::clone(item)))
+    Ok(page.items.first().filter(|item| !item.is_tombstone()).map(|item| ChatItem::clone(item)))
 }
 
 /// Answers a reader's question.

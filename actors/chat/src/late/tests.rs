@@ -1,11 +1,13 @@
 //! Three replicas and a reader, without a network.
 
 use super::poll::{Poll, Polled, Quorum, Reader, Wanted};
+use super::progress::SHOWN_MAX;
 use crate::chat::{Chat, ChatCommand, ChatConfig, ChatReply};
 use crate::cursor::Cursor;
 use crate::digest::PageDigest;
 use crate::harness::{Harness, id_at, mark, message};
 use crate::id::MessageId;
+use crate::limits::VOUCHING_ROWS_MAX;
 use proptest::prelude::*;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{Boot, NodeId, Partition};
@@ -130,6 +132,35 @@ fn a_repair_is_no_news_and_nor_is_what_was_late_before_the_reader_began() {
     assert_eq!(replicas.ids(&mut reader, &[0, 1]), [early, missed]);
     replicas.store(missed, &[2]);
     assert_eq!(replicas.ids(&mut reader, &[0, 1, 2]), []);
+}
+
+#[test]
+fn beyond_the_bounds_a_reader_gets_repeats_or_further_pages_but_misses_nothing() {
+    // The first case overflows what a cursor remembers, and the second what a request asks and a replica vouches for.
+    for (count, holders) in [(SHOWN_MAX + 10, &[0][..]), (VOUCHING_ROWS_MAX + 10, &[0, 1])] {
+        let mut replicas = Replicas::new();
+        let mut reader = Reader::at_start();
+        replicas.send(&[0, 1, 2]);
+        replicas.ids(&mut reader, &[0, 1]);
+
+        let late = BTreeSet::from_iter((1..=count as u64).map(id_at));
+        late.iter().for_each(|id| replicas.store(*id, holders));
+        let mut read = |replicas: &mut Replicas, reached: &[usize]| {
+            let mut ids = Vec::new();
+            loop {
+                let polled = replicas.poll(&mut reader, reached, 1000);
+                ids.extend(polled.items.iter().map(|item| item.id()));
+                if !polled.more {
+                    return ids;
+                }
+            }
+        };
+        assert_eq!(BTreeSet::from_iter(read(&mut replicas, &[0, 1])), late);
+
+        late.iter().for_each(|id| replicas.store(*id, &[1, 2]));
+        assert!(read(&mut replicas, &[0, 1, 2]).iter().all(|id| late.contains(id)));
+        assert_eq!(read(&mut replicas, &[0, 1, 2]), []);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Readers follow chat logs with pages and streams, each time at another node. Some messages are sent long after the
 //! time in their key. In the end each reader has every acknowledged message, or was told of the gap (P18). It has none
 //! under two ids, and none twice unless there was a fault (P3). Retention has removed only old messages (P19).
+//! Other logs are deleted through an id from the future, which removes nothing that is sent afterwards (P19).
 
 use super::{Faults, any_node, plan_of};
 use crate::services::chat::{Routes, read, routes_of};
@@ -8,7 +9,7 @@ use actix_web::body::MessageBody;
 use actix_web::http::Method;
 use actix_web::test::TestRequest;
 use futures_util::FutureExt;
-use futures_util::future::{Shared, join_all, join3};
+use futures_util::future::{Shared, join_all, join4};
 use ringwork::chat::{Chat, ChatConfig, MessageId};
 use ringwork_core::ids::NodeId;
 use ringwork_core::knobs;
@@ -99,7 +100,8 @@ impl Clients for Readers {
         Box::pin(async move {
             let senders = USERS.map(|user| run.send_to(&world, user));
             let readers = (0..3 * USERS.len()).map(|number| run.follow(&world, number));
-            join3(run.faults.inject(&world), join_all(senders), join_all(readers)).await;
+            join4(run.faults.inject(&world), join_all(senders), join_all(readers), run.delete_ahead(&world))
+                .await;
             run.routes.borrow_mut().clear();
         })
     }
@@ -111,6 +113,18 @@ fn true_ms(world: &World) -> u64 {
 
 fn id_in(value: &Value) -> Option<MessageId> {
     value.as_str()?.parse().ok()
+}
+
+fn uuid(time_ms: u64, number: usize) -> String {
+    format!("{:08x}-{:04x}-7000-8000-{number:012x}", time_ms >> 16, time_ms & 0xffff)
+}
+
+fn send(user: &str, number: usize, key: Option<String>) -> TestRequest {
+    let request = TestRequest::with_uri(&format!("/chat/users/{user}/messages"))
+        .method(Method::POST)
+        .insert_header(("content-type", "application/json"))
+        .set_payload(format!(r#"{{"text":"{number}"}}"#));
+    key.into_iter().fold(request, |it, key| it.insert_header(("idempotency-key", key)))
 }
 
 impl Inbox {
@@ -165,9 +179,7 @@ impl Run {
             let number = self.sent.borrow().len();
             self.sent.borrow_mut().push(Sent { user, id: None, is_plain: false });
 
-            let uuid = |time_ms: u64| {
-                format!("{:08x}-{:04x}-7000-8000-{number:012x}", time_ms >> 16, time_ms & 0xffff)
-            };
+            let uuid = |time_ms| uuid(time_ms, number);
             let (key, is_on_time) = match draw.below(20) {
                 0..3 => (Some(uuid(true_ms(world) - draw.below(25_000))), false),
                 3 => (Some(uuid(true_ms(world) + draw.below(240_000))), false),
@@ -175,11 +187,7 @@ impl Run {
                 6..10 => (Some(format!("name-{number}")), true),
                 _ => (None, true),
             };
-            let request = TestRequest::with_uri(&format!("/chat/users/{user}/messages"))
-                .method(Method::POST)
-                .insert_header(("content-type", "application/json"))
-                .set_payload(format!(r#"{{"text":"{number}"}}"#));
-            let request = key.into_iter().fold(request, |it, key| it.insert_header(("idempotency-key", key)));
+            let request = send(user, number, key);
 
             let begun = world.now();
             if let Some((node, body)) = self.call(world, &mut draw, request).await {
@@ -190,6 +198,47 @@ impl Run {
             sleep(between(&mut draw, 0, 1_500)).await;
         }
         self.senders.set(self.senders.get() - 1);
+    }
+
+    /// Each log gets a message from a client that is ahead, is deleted through it, and then gets another message.
+    async fn delete_ahead(&self, world: &World) {
+        let mut draw = world.draw();
+        let mut logs = Vec::new();
+        while !self.faults.are_over.get() && self.retention != SHORT_RETENTION {
+            sleep(between(&mut draw, 500, 4_000)).await;
+            let user = format!("carol{}", world.now().as_millis());
+            let key = uuid(true_ms(world) + 200_000, 0);
+            let Some((_, ahead)) = self.call(world, &mut draw, send(&user, 0, Some(key))).await else {
+                continue;
+            };
+
+            let uri = format!("/chat/users/{user}/messages?through={}", id_in(&ahead["id"]).unwrap());
+            let delete = TestRequest::with_uri(&uri).method(Method::DELETE);
+            if self.call(world, &mut draw, delete).await.is_none() {
+                continue;
+            }
+
+            // The clocks of the nodes differ by less.
+            sleep(between(&mut draw, 1_500, 3_000)).await;
+            let is_acknowledged = self.call(world, &mut draw, send(&user, 1, None)).await.is_some();
+            world.note(&format!("{user} is deleted, and has a new message: {is_acknowledged}"));
+            logs.push((user, is_acknowledged));
+        }
+
+        for (user, is_acknowledged) in logs {
+            let inbox = RefCell::default();
+            while self.poll(world, &mut draw, &user, &inbox, 1).await.is_none() {
+                sleep(Duration::from_secs(1)).await;
+            }
+
+            let has = |wanted| inbox.borrow().messages.iter().any(|(number, _)| *number == wanted);
+            if has(0) {
+                return world.breaks(format!("P3: the deleted message of {user} is back"));
+            }
+            if is_acknowledged && !has(1) {
+                return world.breaks(format!("P19: the deletion of {user} has removed a later message"));
+            }
+        }
     }
 
     /// Each user has a reader with pages, one with streams, and one with pages who is often away or takes few at a
@@ -265,7 +314,9 @@ impl Run {
         inbox: &Rc<RefCell<Inbox>>,
         open_for: Duration,
     ) -> Option<u8> {
-        let request = TestRequest::with_uri(&format!("/chat/users/{user}/stream"));
+        // Without a start, the first stream would leave out what is older than two seconds.
+        let request =
+            TestRequest::with_uri(&format!("/chat/users/{user}/stream?after={}", MessageId::SMALLEST));
         let last_id = inbox.borrow().resume.clone();
         let request = last_id.into_iter().fold(request, |it, id| it.insert_header(("last-event-id", id)));
 
