@@ -5,6 +5,7 @@
 mod releases;
 
 use releases::releases_since;
+use ringwork_test_support::client::says_as_much;
 use ringwork_test_support::client::{Client, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -261,17 +262,6 @@ fn check_node_and_backup(
         let backups = directory.path().join("backups");
         output_of(program, &restored, &["restore", backups.to_str().unwrap()]);
         check(&restored, &list);
-    }
-}
-
-/// Whether `now` matches `before`. Objects in `now` may have more fields, at any depth.
-fn says_as_much(now: &Value, before: &Value) -> bool {
-    match before {
-        Value::Object(before) => before.iter().all(|(name, value)| says_as_much(&now[name], value)),
-        Value::Array(before) => now.as_array().is_some_and(|now| {
-            now.len() == before.len() && now.iter().zip(before).all(|(now, before)| says_as_much(now, before))
-        }),
-        _ => now == before,
     }
 }
 

@@ -78,6 +78,7 @@ pub struct Fleet {
     modules: fn(NodeBuilder) -> NodeBuilder,
     quorum: Cell<QuorumDefaults>,
     shared_seeds: Cell<u16>,
+    lacking: Cell<&'static [&'static str]>,
 }
 
 impl Fleet {
@@ -101,6 +102,7 @@ impl Fleet {
                 modules,
                 quorum: Cell::new(trial_options(Placement::Here).quorum),
                 shared_seeds: Cell::new(0),
+                lacking: Cell::new(&[]),
             });
 
             let result = script(fleet.clone()).await;
@@ -126,6 +128,8 @@ impl Fleet {
         disk.faults.usual_ms.store(COMMIT_MS, Relaxed);
         starts.set(starts.get() + 1);
 
+        let mut usual = trial_options(Placement::Here);
+        usual.features.retain(|feature| !self.lacking.get().contains(&feature.as_str()));
         NodeOptions {
             name: format!("n{number}"),
             keep: DataLocation::Given {
@@ -146,7 +150,7 @@ impl Fleet {
             clock: Clock::of(self.clock.clone()),
             randomness: Randomness::seeded(self.seed ^ u64::from(number) << 32 ^ starts.get() << 48),
             transport: Transport::given(self.network.wide_at(number)),
-            ..trial_options(Placement::Here)
+            ..usual
         }
     }
 
@@ -170,6 +174,11 @@ impl Fleet {
     /// Sets `quorum.n_val` for the starts from now on.
     pub fn set_copies(&self, copies: usize) {
         self.quorum.set(QuorumDefaults::of(copies));
+    }
+
+    /// Makes the starts from now on those of an earlier release, which lacks these features.
+    pub fn withhold_features(&self, features: &'static [&'static str]) {
+        self.lacking.set(features);
     }
 
     /// Makes the first `count` machines the seeds of all, for the starts from now on.

@@ -6,6 +6,7 @@ mod releases;
 
 use crate::modules::example;
 use releases::releases_since;
+use ringwork_test_support::client::says_as_much;
 use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -64,17 +65,6 @@ fn entries<'a>(list: &'a Value, what: &str) -> impl Iterator<Item = (&'a String,
     let entries = list[what].as_object().unwrap();
     assert!(!entries.is_empty());
     entries.iter()
-}
-
-/// Whether `now` matches `before`. JSON objects in `now` may have additional fields.
-fn says_as_much(now: &Value, before: &Value) -> bool {
-    match before {
-        Value::Object(before) => before.iter().all(|(name, value)| says_as_much(&now[name], value)),
-        Value::Array(before) => now.as_array().is_some_and(|now| {
-            now.len() == before.len() && now.iter().zip(before).all(|(now, before)| says_as_much(now, before))
-        }),
-        _ => now == before,
-    }
 }
 
 fn get(node: SocketAddr, path: &str) -> Answer {

@@ -45,8 +45,9 @@ pub struct Forgotten {
     confirmed_ms: u64,
     era: u32,
     forgotten_ms: u64,
-    /// The sender's run, unless tombstones there may have expired by a clock.
-    pub waiting_run: Option<Boot>,
+    clock_expiry_ms: Option<u64>,
+    /// The sender's run. After a rollback, its next one says nothing.
+    pub run: Boot,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -55,6 +56,8 @@ struct Row {
     confirmed_ms: Option<u64>,
     /// The modules for which the stable time holds.
     modules: BTreeSet<String>,
+    /// The last end of an earlier release on this store that was taken into account.
+    earlier_release_ms: u64,
 }
 
 impl Wire for Row {}
@@ -64,6 +67,12 @@ struct State {
     clock: ConfirmedClock,
     row: Row,
     stored: Option<Row>,
+}
+
+impl State {
+    fn round_interval_ms(&self) -> u64 {
+        round_interval_ms(milliseconds(self.kept.any.unwrap_or(DEFAULT_KEEP)))
+    }
 }
 
 /// The comparisons of replicas that a round waits for.
@@ -126,12 +135,13 @@ pub(crate) fn obstacle(node: &NodeCore) -> Option<&'static str> {
 
 impl Times {
     /// Reads what the last run has stored. `knows_uptime` is false for a new data directory, and if an operator has
-    /// removed the file `uptime` to use old data all the same. `is_intact` is false if the store may have lost rows.
+    /// removed the file `uptime` to use old data all the same. `earlier_release_ms` is when a release without the
+    /// stable time has last written to the store; 0 if none has.
     pub fn open(
         node: &NodeCore,
         kept: TombstonesKept,
         knows_uptime: bool,
-        is_intact: bool,
+        earlier_release_ms: u64,
     ) -> Result<(), StoreError> {
         let times = &node.modules.times;
         times.earlier_run_ms.store(ringwork_store::last_commit_ms(&*node.store)?, Ordering::Relaxed);
@@ -142,13 +152,15 @@ impl Times {
             read => read?,
         };
         let cluster = node.ring.load().state().cluster();
-        let of_earlier_release =
-            Stability { has_clock_expiry: knows_uptime && is_intact, ..Stability::new(cluster) };
         let mut row = stored.clone().unwrap_or(Row {
-            stability: of_earlier_release,
+            stability: Stability::new(cluster),
             confirmed_ms: None,
             modules: BTreeSet::new(),
+            earlier_release_ms: 0,
         });
+        if std::mem::replace(&mut row.earlier_release_ms, earlier_release_ms) != earlier_release_ms {
+            row.stability.note_clock_expiry(Some(earlier_release_ms));
+        }
 
         // The rounds have not covered a module that was switched off.
         let modules = BTreeSet::from_iter(node.record().own.program.modules.iter().cloned());
@@ -191,7 +203,7 @@ impl Times {
             }
 
             let stability = &mut state.row.stability;
-            stability.has_clock_expiry |= has_earlier_release;
+            stability.note_clock_expiry(has_earlier_release.then_some(0));
             let Some(confirmed_ms) = state.row.confirmed_ms else { return };
             Self::adjust_clocks(node, majority, before_ms, confirmed_ms);
 
@@ -257,7 +269,7 @@ impl Times {
 
         times.confirmed_ms.store(row.confirmed_ms.unwrap_or(0), Ordering::Relaxed);
         times.stable_ms.store(row.stability.stable_ms, Ordering::Relaxed);
-        times.had_earlier_release.store(row.stability.has_clock_expiry, Ordering::Relaxed);
+        times.had_earlier_release.store(row.stability.clock_expiry_ms.is_some(), Ordering::Relaxed);
         Some(result)
     }
 
@@ -280,7 +292,7 @@ impl Times {
                 .row
                 .stability
                 .stabilize(stable_ms, state.kept.on_disk.map(|kept| milliseconds(kept / share)));
-            state.row.stability.has_clock_expiry = false;
+            state.row.stability.clock_expiry_ms = None;
         });
     }
 
@@ -290,7 +302,8 @@ impl Times {
             confirmed_ms: state.row.confirmed_ms.unwrap_or(0),
             era: state.row.stability.era,
             forgotten_ms: state.row.stability.forgotten_ms,
-            waiting_run: (!state.row.stability.has_clock_expiry).then_some(node.boot),
+            clock_expiry_ms: state.row.stability.clock_expiry_ms,
+            run: node.boot,
         })
     }
 
@@ -299,6 +312,7 @@ impl Times {
     pub fn hear(node: &NodeCore, theirs: &Forgotten) -> Result<(), Duration> {
         let heard = Self::change(node, |state| {
             state.clock.hear(theirs.confirmed_ms, milliseconds(node.clock.moment()));
+            state.row.stability.note_clock_expiry(theirs.clock_expiry_ms);
             state.row.stability.hear(theirs.era, theirs.forgotten_ms)
         });
         heard
@@ -306,24 +320,32 @@ impl Times {
             .map_err(|own_ms| Duration::from_millis(theirs.confirmed_ms.saturating_sub(own_ms)))
     }
 
-    /// The shortest time after which a member may have expired tombstones by its clock, without waiting for this node.
-    /// `has_waited` is whether it has told so in [`Forgotten::waiting_run`].
-    pub fn kept_by_clock(&self, has_waited: bool) -> Option<Duration> {
-        let state = locked(&self.state);
-        let State { kept, row, .. } = state.as_ref()?;
-        if row.stability.has_clock_expiry || !has_waited { kept.on_disk } else { kept.by_clock }
+    /// Notes that a member runs a release that expires tombstones by its clock.
+    pub fn note_earlier_release(node: &NodeCore) {
+        Self::change(node, |state| {
+            // The time is rounded up, so that the row is not written each time.
+            let until_ms = node.clock.wall_ms().next_multiple_of(state.round_interval_ms().max(1));
+            state.row.stability.note_clock_expiry(Some(until_ms));
+        });
+    }
+
+    /// Until when members may have expired tombstones by their clocks, without waiting for this node. `has_told` is
+    /// whether the member in question has sent [`Forgotten`], which an earlier release does not.
+    pub fn clock_expiry_ms(&self, has_told: bool) -> u64 {
+        match locked(&self.state).as_ref() {
+            Some(State { kept, .. }) if kept.on_disk.is_none() => 0,
+            Some(State { kept, .. }) if kept.by_clock.is_some() || !has_told => u64::MAX,
+            state => state.and_then(|state| state.row.stability.clock_expiry_ms).unwrap_or(0),
+        }
     }
 
     /// How long ago the last round began, and the usual time between two rounds.
     pub(crate) fn age_and_interval(&self) -> (Duration, Duration) {
         let state = locked(&self.state);
-        let keep = state.as_ref().and_then(|state| state.kept.any).unwrap_or(DEFAULT_KEEP);
+        let Some(state) = state.as_ref() else { return (Duration::ZERO, DEFAULT_KEEP) };
         let age_ms =
-            state.as_ref().and_then(|state| Some(state.row.stability.age_ms(state.row.confirmed_ms?)));
-        (
-            Duration::from_millis(age_ms.unwrap_or(0)),
-            Duration::from_millis(round_interval_ms(milliseconds(keep))),
-        )
+            state.row.confirmed_ms.map_or(0, |confirmed_ms| state.row.stability.age_ms(confirmed_ms));
+        (Duration::from_millis(age_ms), Duration::from_millis(state.round_interval_ms()))
     }
 
     /// Whether an earlier release has run in the cluster since the last round.

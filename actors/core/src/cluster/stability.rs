@@ -93,8 +93,9 @@ pub struct Stability {
     pub own_ms: Option<u64>,
     /// Some member may have forgotten the deletions before this time.
     pub forgotten_ms: u64,
-    /// A release that expires tombstones by its clock has run in the cluster since the last round.
-    pub has_clock_expiry: bool,
+    /// Until when a release that expires tombstones by its clock has run in the cluster, if it has since the last
+    /// round. It has not waited for absent members.
+    pub clock_expiry_ms: Option<u64>,
     /// Counts how often the cluster's time was set back. Only times of one era can be compared.
     pub era: u32,
 }
@@ -102,11 +103,11 @@ pub struct Stability {
 impl Stability {
     /// For a node that has no data of this cluster yet.
     pub fn new(cluster: ClusterId) -> Self {
-        Self { cluster, stable_ms: 0, own_ms: None, forgotten_ms: 0, has_clock_expiry: false, era: 0 }
+        Self { cluster, stable_ms: 0, own_ms: None, forgotten_ms: 0, clock_expiry_ms: None, era: 0 }
     }
 
     fn begin_era(&mut self, era: u32) {
-        *self = Self { era, has_clock_expiry: self.has_clock_expiry, ..Self::new(self.cluster) };
+        *self = Self { era, clock_expiry_ms: self.clock_expiry_ms, ..Self::new(self.cluster) };
     }
 
     /// Begins a new era if the times are far in the future. Otherwise every copy of the data would look new.
@@ -120,6 +121,11 @@ impl Stability {
     /// Notes that the data has all deletions before this time. That is never taken back within an era.
     pub fn confirm(&mut self, time_ms: u64) {
         self.own_ms = self.own_ms.max(Some(time_ms.max(self.forgotten_ms)));
+    }
+
+    /// Notes that such a release has run until this time.
+    pub fn note_clock_expiry(&mut self, until_ms: Option<u64>) {
+        self.clock_expiry_ms = self.clock_expiry_ms.max(until_ms);
     }
 
     /// Takes the result of a round, or the stored one at a start. `keep_ms` is the shortest time for which a module on

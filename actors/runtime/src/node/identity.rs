@@ -12,6 +12,7 @@ use ringwork_platform::files::{self, FileError};
 use ringwork_platform::randomness::Randomness;
 use ringwork_store::engine::disk::has_store;
 use ringwork_store::incarnation::{boot_write, kept_boot};
+use ringwork_store::last_commit_ms;
 use ringwork_store::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
@@ -20,6 +21,8 @@ use std::path::Path;
 const IDENTITY_FILE_VERSION: u16 = 1;
 /// The key in the node's keyspace with the id of the node that the store belongs to.
 const OWNER_KEY: &[u8] = b"owner";
+/// The key with the last boot of a release that has the stable time, and with [`Boots::earlier_release_ms`].
+const RELEASE_KEY: &[u8] = b"release";
 /// The address of a node that has no cluster address.
 pub(crate) const NOWHERE: &str = "nowhere:0";
 
@@ -57,13 +60,34 @@ pub(crate) fn lock(directory: &Path) -> Result<DirectoryLock, StartError> {
     }
 }
 
-/// Counts this boot in the store as well. Returns its number, and the number that the store had before. Without this,
-/// an identity file restored from a backup would give the same boot number, and so the same message ids, a second time.
-pub(crate) fn count_boot(store: &dyn Store, boot: Boot) -> Result<(Boot, Boot), StoreError> {
-    let kept = kept_boot(store)?;
-    let boot = boot.max(Boot(kept.0.saturating_add(1)));
-    store.commit(&mut vec![boot_write(store, boot)?])?;
-    Ok((boot, kept))
+/// What the store knows of this start and the earlier ones.
+pub(crate) struct Boots {
+    pub(crate) boot: Boot,
+    /// The number that the store had before.
+    pub(crate) counted: Boot,
+    /// When a release that expires tombstones by its clock has last written to the store; 0 if none has.
+    pub(crate) earlier_release_ms: u64,
+}
+
+/// Counts this boot in the store as well. Without this, an identity file restored from a backup would give the same
+/// boot number, and so the same message ids, a second time.
+pub(crate) fn count_boot(store: &dyn Store, boot: Boot, is_damaged: bool) -> Result<Boots, StoreError> {
+    let counted = kept_boot(store)?;
+    let boot = boot.max(Boot(counted.0.saturating_add(1)));
+
+    // Releases up to 0.3.0 count a boot without this row. So it shows an upgrade, also after a rollback.
+    let own = store.open(&KeyspaceId::Node)?;
+    let row = own.tree.get(RELEASE_KEY)?;
+    let earlier_release_ms = match row.as_ref().and_then(|row| row.first_chunk().zip(row.last_chunk())) {
+        Some((its_boot, time)) if *its_boot == counted.0.to_be_bytes() => u64::from_be_bytes(*time),
+        _ if is_damaged => 0,
+        _ => last_commit_ms(store)?,
+    };
+
+    let value = [&boot.0.to_be_bytes()[..], &earlier_release_ms.to_be_bytes()].concat();
+    let release = Write { tree: own.slot, key: RELEASE_KEY.into(), value: Some(value.into()) };
+    store.commit(&mut vec![boot_write(store, boot)?, release])?;
+    Ok(Boots { boot, counted, earlier_release_ms })
 }
 
 /// Refuses the store of another node, and marks one that has no owner yet, or whose node `has_new_identity`.
@@ -165,6 +189,28 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringwork_core::module::store::memory::MemoryStore;
+    use ringwork_store::COMMIT_NUMBER_KEY;
+
+    #[test]
+    fn a_run_of_an_earlier_release_is_noticed_after_a_rollback() {
+        let store = MemoryStore::new();
+        let start = || count_boot(&store, Boot(1), false).unwrap().earlier_release_ms;
+        let commit_at = |time_ms: u64| {
+            let value = Some([1u64.to_be_bytes(), time_ms.to_be_bytes()].concat().into());
+            let tree = store.open(&KeyspaceId::Node).unwrap().slot;
+            store.commit(&mut vec![Write { tree, key: COMMIT_NUMBER_KEY.into(), value }]).unwrap();
+        };
+        assert_eq!(start(), 0);
+        commit_at(1_000);
+        assert_eq!(start(), 0);
+
+        store.commit(&mut vec![boot_write(&store, Boot(3)).unwrap()]).unwrap();
+        commit_at(2_000);
+        assert_eq!(start(), 2_000);
+        commit_at(3_000);
+        assert_eq!(start(), 2_000);
+    }
 
     #[test]
     fn a_copied_descriptor_keeps_no_lock() {

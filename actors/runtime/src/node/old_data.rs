@@ -48,7 +48,7 @@ struct ClusterProgress {
     uptime: Uptime,
     heard: BTreeMap<NodeId, [Option<Position>; 2]>,
     /// The runs of members whose tombstones wait for this node. An earlier release says nothing about that.
-    waiting_runs: BTreeMap<NodeId, Option<Boot>>,
+    waiting_runs: BTreeMap<NodeId, Boot>,
 }
 
 /// Exchanges progress with the other members to detect a rollback, or an absence that was too long.
@@ -138,8 +138,10 @@ impl OldDataCheck {
 
             let commit = node.storage.last_acknowledged();
             if std::mem::replace(&mut told, commit) != commit || is_due {
-                let send = if is_due { Self::greet } else { Self::tell };
-                witnesses(&node).into_iter().for_each(|id| send(&self, &node, id, Channel::Control));
+                for id in witnesses(&node) {
+                    let greets = is_due && !node.metadata.current().is_known_to_lack(STABLE_TIME, &[id]);
+                    (if greets { Self::greet } else { Self::tell })(&self, &node, id, Channel::Control);
+                }
             }
 
             let pause = node.ticker.until_next(TELL_EVERY);
@@ -170,9 +172,10 @@ impl OldDataCheck {
         written.inspect_err(|error| tracing::warn!(%error, "cannot record that the node runs")).is_ok()
     }
 
-    /// Sends a member all that shows old data. This must come first on a new connection.
+    /// Sends a member all that shows old data. This must come first on a new connection, also to a member that had an
+    /// earlier release: it may have been upgraded since.
     pub(super) fn greet(&self, node: &NodeCore, to: NodeId, channel: Channel) {
-        if !node.metadata.current().is_known_to_lack(STABLE_TIME, &[to])
+        if node.metadata.own().contains(STABLE_TIME)
             && let Some((network, forgotten)) = node.network().zip(Times::forgotten(node))
         {
             let encode = |out: &mut Vec<u8>| codec::encode_into(&forgotten, out);
@@ -186,7 +189,7 @@ impl OldDataCheck {
         let Ok(forgotten) = codec::decode::<Forgotten>(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
-        self.known().waiting_runs.insert(from, forgotten.waiting_run);
+        self.known().waiting_runs.insert(from, forgotten.run);
 
         if let (Err(ago), Some(_)) = (Times::hear(node, &forgotten), self.keep)
             && !planted(Mutant::IgnoreAbsence)
@@ -218,22 +221,25 @@ impl OldDataCheck {
         let Ok(Progress { uptime, now_ms, own, yours }) = codec::decode(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
-        let has_waited = self.known().waiting_runs.get(&from) == Some(&Some(own.0));
-        let keep = node.modules.times.kept_by_clock(has_waited);
+
+        let has_told = self.known().waiting_runs.get(&from) == Some(&own.0);
+        if !has_told && node.metadata.current().is_known_to_lack(STABLE_TIME, &[from]) {
+            Times::note_earlier_release(node);
+        }
+
+        // One clock that is far ahead must not end a node. An absence counts only while tombstones did not wait.
+        let now_ms = now_ms.min(node.clock.wall_ms());
+        let until_ms = now_ms.min(node.modules.times.clock_expiry_ms(has_told));
         let merged = {
             let mut known = self.known();
             let [latest, previous] = known.heard.entry(from).or_default();
             *previous = latest.replace(own).filter(|(boot, _)| *boot != own.0).or(*previous);
-
-            // One clock that is far ahead must not end a node. If tombstones wait for this node, no absence is too
-            // long.
-            let now_ms = keep.map_or(0, |_| now_ms.min(node.clock.wall_ms()));
-            known.uptime.merge_majority(&uptime, now_ms, self.retention())
+            known.uptime.merge_majority(&uptime, until_ms, self.retention())
         };
-        if let (Err(ago_ms), Some(_)) = (merged, keep)
+        if let Err(absent_ms) = merged
             && !planted(Mutant::IgnoreAbsence)
         {
-            return self.end(node, from, Duration::from_millis(ago_ms));
+            return self.end(node, from, Duration::from_millis(absent_ms + (now_ms - until_ms)));
         }
 
         // The present run can be rolled back, too: with a snapshot that includes the memory of the machine.

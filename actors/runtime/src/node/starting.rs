@@ -72,7 +72,7 @@ impl NodeBuilder {
         let new_run = directory.begin_life(&options, opened, &mut cluster)?;
         let KeptCluster { ring_file, metadata_file, mut state, metadata, outside, .. } = cluster;
 
-        let NewRun { last_run, is_torn, is_copy, may_be_old, is_damaged, .. } = new_run;
+        let NewRun { last_run, is_torn, is_copy, may_be_old, is_damaged, earlier_release_ms, .. } = new_run;
 
         let parts = CoreParts {
             metadata,
@@ -92,7 +92,7 @@ impl NodeBuilder {
 
         let uptime_file = directory.file("uptime");
         let knows_uptime = uptime_file.as_ref().is_some_and(|file| file.exists());
-        Times::open(&core, kept, knows_uptime, last_run.is_some() && !is_damaged)?;
+        Times::open(&core, kept, knows_uptime, earlier_release_ms)?;
         let old_data = OldDataCheck::open(&core, uptime_file, kept.on_disk, last_run)?;
         let mut run_time_settings = self.settings;
         run_time_settings.extend(self.automation.into_iter().flat_map(|it| Automation::install(&core, it)));

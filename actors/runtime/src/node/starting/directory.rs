@@ -3,7 +3,7 @@
 use crate::node::copied::DirectoryIdentity;
 use crate::node::damage::{self, DamagedFile};
 use crate::node::identity::{
-    DirectoryLock, Identity, Life, claim_store, count_boot, identify, lock, machine_boot, own_member,
+    Boots, DirectoryLock, Identity, Life, claim_store, count_boot, identify, lock, machine_boot, own_member,
 };
 use crate::node::old_data::Position;
 use crate::node::salvage::Salvage;
@@ -344,6 +344,7 @@ pub(super) struct NewRun {
     pub(super) stamp_life: Boot,
     /// Where the last run ended, unless it is known that the store may lack writes.
     pub(super) last_run: Option<Position>,
+    pub(super) earlier_release_ms: u64,
     pub(super) origin: Origin,
 }
 
@@ -372,13 +373,14 @@ impl DataDirectory {
             opened;
         let state = &cluster.state;
         let telemetry = Arc::new(Telemetry::default());
-        let (boot, counted) = count_boot(&*store, self.identity.boot)?;
+        let is_damaged = has_lost_commits || has_lost_records;
+        let Boots { boot, counted, earlier_release_ms } =
+            count_boot(&*store, self.identity.boot, is_damaged)?;
         self.identity.boot = boot;
 
         // An identity of an earlier run does not say how the last one has ended.
         let has_old_identity = self.before.as_ref().is_some_and(|before| before.boot < counted);
         let may_have_lost = may_have_lost || has_old_identity && !self.machine_went_on;
-        let is_damaged = has_lost_commits || has_lost_records;
         let last_run =
             (!may_have_lost && !is_damaged && !self.rebuild).then(|| (counted, last_commit_number(&*store)));
         let copied = self.born && self.place.as_ref().is_some_and(DirectoryIdentity::is_copy);
@@ -478,6 +480,7 @@ impl DataDirectory {
             is_damaged,
             stamp_life,
             last_run,
+            earlier_release_ms,
             origin,
         })
     }
