@@ -420,6 +420,24 @@ pub(super) const CHANGES: &[Row] = &[
     ),
     (
         "409",
+        &["no-room"],
+        "the plan would give a node more data than its disk can take",
+        "add a node to the plan, enlarge the disks, or delete data",
+    ),
+    (
+        "409",
+        &["nothing-to-cancel"],
+        "no committed change is under way",
+        "`cluster clear` drops staged changes",
+    ),
+    (
+        "409",
+        &["still-excluded"],
+        "the automation would let the same members leave again",
+        "`cluster keep` with all members",
+    ),
+    (
+        "409",
         &["incompatible-node"],
         "a node lacks a module, an entity or a feature of the cluster, or has a lower `quorum.n_val`",
         "start it with the program and the settings of the members; the message names the difference",

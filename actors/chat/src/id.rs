@@ -226,6 +226,17 @@ impl MessageId {
         matches!(self.kind(), IdKind::Ulid | IdKind::Uuid)
     }
 
+    /// For a client's id, the ULID or UUID with the same bits. It sorts next to this one, and no client sends both.
+    #[doc(hidden)]
+    pub fn twin(mut self) -> Option<Self> {
+        self.0[BYTES - 1] = match self.kind() {
+            IdKind::Ulid => 2,
+            IdKind::Uuid => 1,
+            _ => return None,
+        };
+        Some(self)
+    }
+
     /// Whether the id is further ahead of the clock than is plausible. Deleting up to such an id must not be allowed:
     /// it would delete messages that are sent during the next minutes.
     pub fn is_too_far_ahead(&self, now_ms: u64) -> bool {

@@ -34,6 +34,8 @@ struct Log {
     undeleted: Undeleted,
     /// The undeleted messages that are dated after the mark. They have tombstones under their first ids.
     returned: BTreeSet<MessageId>,
+    /// The user, if a rollback has met one of those. It is foreign only if no tombstone of the backup's explains it.
+    with_returned: Option<String>,
 }
 
 /// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the
@@ -77,7 +79,7 @@ impl Log {
         self.is_pinned = true;
 
         let id = id.recovered(id.start(), self.mark.unwrap_or(id));
-        if self.returned.contains(&id) {
+        if self.returned.remove(&id) {
             return Finding::Untouched.with(None);
         }
         Finding::Added.with(Some(ChatItem::Message { user, id, content }))
@@ -156,7 +158,14 @@ impl Rules for Logs {
 
         let content = current.filter(|current| Some(current.id()) > log.mark).and_then(ChatItem::content);
         let is_same = || saved.and_then(ChatItem::content) == content;
-        let finding = self.goal.finding(saved.is_some(), content.is_some(), is_same);
+        let mut finding = self.goal.finding(saved.is_some(), content.is_some(), is_same);
+        let may_have_returned = |it: &&ChatItem| {
+            it.id().is_recovered() && log.mark.is_some_and(|mark| it.id().sent_ms() > mark.time_ms())
+        };
+        if let Some(current) = current.filter(may_have_returned).filter(|_| finding == Finding::Removed) {
+            log.with_returned = Some(current.user().to_owned());
+            finding = Finding::Untouched;
+        }
         if matches!(finding, Finding::Changed | Finding::Removed) {
             log.outdated = current.map(|current| current.user().to_owned());
         }
@@ -193,7 +202,9 @@ impl Rules for Logs {
     }
 
     fn end_routing_key(&mut self) -> Option<ChatItem> {
-        let Log { outdated, tail, moving, mark, is_pinned, .. } = std::mem::take(&mut self.log);
+        let Log { outdated, tail, moving, mark, is_pinned, returned, with_returned, .. } =
+            std::mem::take(&mut self.log);
+        let outdated = outdated.or(with_returned.filter(|_| !returned.is_empty()));
         let (user, through) = match outdated.zip(tail) {
             Some((user, tail)) => (user, tail.max(after_recovered(tail))),
             None => (moving?, if is_pinned { mark? } else { after_recovered(mark?) }),

@@ -1,6 +1,7 @@
 //! The commands for operators. They use the routes of [`ringwork_server::operate`].
 
 pub mod backup;
+pub(crate) mod cancel;
 pub mod certificate;
 pub mod cluster;
 pub(crate) mod compact;

@@ -5,6 +5,7 @@ use crate::deploy;
 use crate::dev::{self, DevArguments};
 use crate::help::Renaming;
 use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
+use crate::operate::cancel::{self, CancelArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, CLUSTER_HELP, ClusterArguments, ClusterCommand};
 use crate::operate::compact::{self, CompactArguments};
@@ -128,6 +129,8 @@ enum MembershipCommand {
     Manual(ClusterCommand),
     /// Lets the automation remove all members but these, and waits for that.
     Keep(KeepArguments),
+    /// Calls off a committed change that is not complete, such as a leave.
+    Cancel(CancelArguments),
 }
 
 /// Adds the command `deploy`, unless the program has its own.
@@ -339,6 +342,7 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
             cluster::run(ClusterArguments { command }, out).await
         }
         Command::Cluster(MembershipCommand::Keep(arguments)) => keep::run(arguments, out).await,
+        Command::Cluster(MembershipCommand::Cancel(arguments)) => cancel::run(arguments, out).await,
         Command::Ring(arguments) => ring::run(arguments, out).await,
         Command::Handoff(arguments) => {
             let terminal = std::io::stdout().is_terminal();

@@ -2,6 +2,8 @@
 //! from the node that holds it. A restore merges items into all their replicas. The commands decide what is read when,
 //! and keep the files.
 
+#[doc(hidden)]
+pub mod former;
 pub mod rows;
 
 pub use crate::context::modules::Page;
@@ -14,7 +16,7 @@ use crate::partition::items::{decode_items, read_partition, standing};
 use crate::partition::vnode::encode_item;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::losses::ranges_of;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
@@ -54,6 +56,8 @@ enum Task {
     },
     /// Rows without keys.
     Merge(Blob),
+    /// Keep these items as a fallback does, and sync them.
+    KeepHints(Blob),
 }
 
 /// How much a page has.
@@ -154,6 +158,25 @@ pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> 
     merges.buffer_unordered(MERGES_IN_FLIGHT_MAX).try_for_each(async |_| Ok(())).await
 }
 
+/// Has another member keep hints of a partition.
+pub(crate) async fn give_hints(
+    node: &NodeCore,
+    to: NodeId,
+    service: &str,
+    partition: Partition,
+    items: &[Bytes],
+) -> Result<(), String> {
+    if items.is_empty() {
+        return Ok(());
+    }
+    let mut encoded = Vec::new();
+    items.iter().for_each(|item| rows::put(&mut encoded, &[], item));
+
+    let question = Question { service: service.to_owned(), partition, task: Task::KeepHints(encoded.into()) };
+    let reply = node.ask_node(to, NAME, &question, MERGE_WITHIN).await.map_err(|error| error.to_string());
+    reply.and_then(|Reply(page)| page).map(drop)
+}
+
 async fn ask(
     node: &NodeCore,
     service: &str,
@@ -202,6 +225,12 @@ async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, Stri
             let ownership = node.ring.load().ownership(partition).ok_or("the ring has no such partition")?;
             let items = rows::values(items.0).ok_or("the items cannot be read")?;
             service.merge_items(partition, ownership, items).await.map(|_| Page::default())
+        }
+        Task::KeepHints(items) => {
+            let ownership = node.ring.load().ownership(partition).ok_or("the ring has no such partition")?;
+            let items = rows::values(items.0).ok_or("the items cannot be read")?;
+            service.merge_hints(partition, ownership, items).await?;
+            node.storage.barrier(true).await.map(|_| Page::default()).map_err(|error| error.to_string())
         }
     }
 }

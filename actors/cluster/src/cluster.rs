@@ -5,6 +5,7 @@
 pub mod administration;
 #[doc(hidden)]
 pub mod automation;
+pub(crate) mod capacity;
 pub mod claimant;
 pub mod compatibility;
 pub mod founding;

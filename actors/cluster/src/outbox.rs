@@ -17,6 +17,7 @@ pub use attempt::deliver;
 use crate::backup;
 use crate::context::modules::{Page, Reachable};
 use crate::partition::items::{self, MergedItems, read_partition};
+use crate::partition::messages::Asked;
 use crate::partition::service_core::ServiceCore;
 use crate::request::{Degraded, Service, are_writes_ordered, done, freshness, of_majority};
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Deliver, Delivery, Job
 use ringwork_core::module::store::{Direction, Flow, KeyspaceId};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::RingSize;
+use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::QuorumOptions;
 use ringwork_platform::post::Later;
 use ringwork_platform::spawner::spawn;
@@ -106,6 +108,16 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
 
     fn merge_items(self: Arc<Self>, to: Partition, held: Ownership, items: Vec<Bytes>) -> Later<MergedItems> {
         Box::pin(items::merge(self, to, held, items))
+    }
+
+    fn merge_hints(
+        self: Arc<Self>,
+        to: Partition,
+        held: Ownership,
+        items: Vec<Bytes>,
+    ) -> Later<Result<(), String>> {
+        let asked = Asked { role: Role::Fallback, possession: held, complete_only: false };
+        Box::pin(items::merge_as(self, to, asked, items, None))
     }
 
     fn start_jobs(self: Arc<Self>) {

@@ -1,6 +1,7 @@
 //! What all nodes share: members and ownership ([`membership`]), settings and properties ([`metadata`]), and which
 //! replicas may lack data ([`completeness`]) or deletions (`stability`).
 
+pub(crate) mod capacity;
 pub mod completeness;
 pub(crate) mod losses;
 pub mod membership;

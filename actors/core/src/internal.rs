@@ -15,6 +15,10 @@ pub mod automation {
     pub use crate::cluster::membership::automation::*;
 }
 
+pub mod capacity {
+    pub use crate::cluster::capacity::*;
+}
+
 pub mod confirmed {
     pub use crate::clock::confirmed::*;
 }

@@ -190,6 +190,10 @@ pub enum Mutant {
     LeaveLateRows,
     /// A chat log is deleted through a client's id from the future with a mark at that id.
     MarkTheFuture,
+    /// A plan is committed without a look at the disks.
+    PlanWithoutBytes,
+    /// A node takes transfers although its disk is nearly full.
+    TransferWithoutRoom,
 }
 
 impl Mutant {

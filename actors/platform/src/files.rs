@@ -49,13 +49,41 @@ pub enum FileError {
     },
 }
 
+impl FileError {
+    /// Whether the disk had no room. The same call can succeed later.
+    #[doc(hidden)]
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_disk_full(source))
+    }
+}
+
+/// Whether the disk, or the user's quota on it, is used up.
+#[doc(hidden)]
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Converts an error of the operating system into a [`FileError`] with this path.
 pub fn io_error(path: &Path) -> impl FnOnce(io::Error) -> FileError + '_ {
     move |source| FileError::Io { path: path.to_owned(), source }
 }
 
-/// Writes `value` to `path`, completely or not at all, and keeps the previous file as `path.previous`.
+/// Writes `value` to `path`, completely or not at all, and keeps the previous file as `path.previous`. On a full disk
+/// it uses the ballast of that directory.
 pub fn write_whole<T: Serialize>(path: &Path, kind: Kind, version: u16, value: &T) -> Result<(), FileError> {
+    let directory = path.parent().unwrap_or(Path::new("."));
+    let mut step_bytes = 16 * 1024;
+    loop {
+        match replace(path, kind, version, value) {
+            Err(error) if error.is_disk_full() && crate::ballast::release(directory, step_bytes) => {
+                step_bytes *= 2
+            }
+            written => return written,
+        }
+    }
+}
+
+fn replace<T: Serialize>(path: &Path, kind: Kind, version: u16, value: &T) -> Result<(), FileError> {
     let (next, previous) = (with_suffix(path, "next"), with_suffix(path, "previous"));
     let mut file = BufWriter::new(File::create(&next).map_err(io_error(&next))?);
     let mut written = Ok(());

@@ -6,6 +6,8 @@
 #[doc(hidden)]
 pub mod activity;
 pub mod background;
+#[doc(hidden)]
+pub mod ballast;
 pub mod delayed_warning;
 pub mod files;
 pub mod locks;

@@ -18,6 +18,7 @@ mod old_data;
 mod options;
 mod rebuild;
 mod salvage;
+mod set_aside;
 mod starting;
 mod watchdog;
 mod wiring;

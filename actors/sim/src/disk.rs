@@ -2,17 +2,19 @@
 //! a real directory for the node's small files. Faults can slow the disk down, damage it, make it fail, or cause a
 //! panic in the vnode that reads it.
 
+mod capacity;
 pub(crate) mod damage;
 
 #[doc(hidden)]
 pub(crate) use damage::JournalDamage;
 
 use bytes::Bytes;
+use capacity::Capacity;
 use damage::Damage;
 use ringwork_core::internal::integrity::{Integrity, Scrubbing};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{
-    Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, Visit, Write,
+    Direction, Flow, KeyRange, KeyspaceId, OpenTree, Space, Store, StoreError, Tree, Visit, Write,
 };
 use ringwork_core::module::testing::Draw;
 use ringwork_core::mutant::{Mutant, planted};
@@ -31,6 +33,7 @@ pub struct Disk {
     pub faults: Arc<DiskFaults>,
     directory: TempDir,
     machine_boots: AtomicU32,
+    capacity: Arc<Capacity>,
     damage: SharedDamage,
 }
 
@@ -75,8 +78,10 @@ impl Default for Disk {
         // Runs create thousands of small files, so use an in-memory file system if there is one.
         let directory =
             if shared.is_dir() { tempfile::tempdir_in(shared) } else { tempfile::tempdir() }.unwrap();
+        let memory = MemoryStore::new();
         Self {
-            memory: MemoryStore::new(),
+            capacity: Arc::new(Capacity::of(&memory)),
+            memory,
             faults: Arc::default(),
             directory,
             machine_boots: AtomicU32::new(1),
@@ -145,7 +150,9 @@ impl Disk {
         self.faults.fails.store(false, Ordering::Relaxed);
         self.faults.panics.store(false, Ordering::Relaxed);
         self.damage.get().verify(|keyspace| *keyspace == KeyspaceId::Node);
+        self.capacity.note_change();
         Arc::new(DiskStore {
+            capacity: self.capacity.clone(),
             memory: self.memory.clone(),
             faults: self.faults.clone(),
             damage: self.damage.clone(),
@@ -155,6 +162,11 @@ impl Disk {
 
 #[doc(hidden)]
 impl Disk {
+    /// Its size, and how full it is.
+    pub fn capacity(&self) -> &Capacity {
+        &self.capacity
+    }
+
     /// The number of commits since the store got its content.
     pub fn commits(&self) -> u64 {
         self.damage.get().sequence
@@ -230,6 +242,7 @@ impl Disk {
 }
 
 struct DiskStore {
+    capacity: Arc<Capacity>,
     memory: MemoryStore,
     faults: Arc<DiskFaults>,
     damage: SharedDamage,
@@ -246,7 +259,7 @@ impl Store for DiskStore {
             damage: self.damage.clone(),
         });
         if *keyspace != KeyspaceId::Node {
-            tree = Arc::new(Panicking { tree, faults: self.faults.clone() });
+            tree = Arc::new(Panicking { tree, faults: self.faults.clone(), capacity: self.capacity.clone() });
         }
         Ok(OpenTree { slot: opened.slot, tree })
     }
@@ -258,10 +271,10 @@ impl Store for DiskStore {
     fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
         if self.faults.fails.load(Ordering::Relaxed) {
             self.faults.failed.fetch_add(1, Ordering::Relaxed);
-            return Err(StoreError::Broken("No space left on device (simulated)".into()));
+            return Err(StoreError::Broken("Input/output error (simulated)".into()));
         }
         self.damage.get().note_commit(writes)?;
-        self.memory.commit(writes)
+        self.capacity.around(|| self.memory.commit(writes))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -274,7 +287,11 @@ impl Store for DiskStore {
 
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
         self.damage.get().note_dropped(keyspace);
-        self.memory.drop_keyspace(keyspace)
+        self.capacity.around(|| self.memory.drop_keyspace(keyspace))
+    }
+
+    fn space(&self) -> Option<&dyn Space> {
+        self.capacity.has_size().then_some(&*self.capacity)
     }
 
     fn integrity(&self) -> Option<&dyn Integrity> {
@@ -352,6 +369,7 @@ impl Tree for Damageable {
 struct Panicking {
     tree: Arc<dyn Tree>,
     faults: Arc<DiskFaults>,
+    capacity: Arc<Capacity>,
 }
 
 impl Panicking {
@@ -379,5 +397,9 @@ impl Tree for Panicking {
 
     fn snapshot(&self) -> Arc<dyn Tree> {
         self.tree.snapshot()
+    }
+
+    fn estimate(&self) -> (u64, u64) {
+        if self.capacity.has_size() { capacity::measure(&*self.tree) } else { (0, 0) }
     }
 }

@@ -16,6 +16,7 @@ mod pace;
 mod recovery;
 mod replay;
 pub mod rescue;
+mod room;
 mod salvage;
 mod scrub;
 mod unlisted;

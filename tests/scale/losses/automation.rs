@@ -16,18 +16,19 @@ use ringwork_sim::internal::{Fleet, ZONES};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::panic::UnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const SEEDS: Range<u64> = 0..EPISODES;
 const EPISODES: u64 = 7;
-const MACHINES: u16 = 6;
+pub(crate) const MACHINES: u16 = 6;
 const EXPECTED_NODES: u16 = 3;
 const RING_SIZE: u32 = 12;
 const REMOVE_AFTER: Duration = Duration::from_secs(20);
 /// Long enough for the failure detector, the removal, and a few attempts.
-const BEYOND_REMOVAL: Duration = Duration::from_secs(40);
+pub(crate) const BEYOND_REMOVAL: Duration = Duration::from_secs(40);
 const SUPERVISED_EVERY: Duration = Duration::from_millis(250);
 /// The load is light, because most of the time is spent waiting.
 const REQUEST_PAUSE_MS_MAX: usize = 3000;
@@ -42,27 +43,27 @@ fn modules(node: NodeBuilder) -> NodeBuilder {
 }
 
 /// Starts and stops machines, as Kubernetes would.
-struct Orchestrator {
-    history: History,
+pub(crate) struct Orchestrator {
+    pub(crate) history: History,
     running: RefCell<BTreeSet<u16>>,
 }
 
 impl Orchestrator {
-    fn fleet(&self) -> &std::rc::Rc<Fleet> {
+    pub(crate) fn fleet(&self) -> &std::rc::Rc<Fleet> {
         &self.history.fleet
     }
 
-    fn running(&self) -> Vec<u16> {
+    pub(crate) fn running(&self) -> Vec<u16> {
         self.running.borrow().iter().copied().collect()
     }
 
     /// Some of the running machines, in a random order.
-    fn any(&self, count: usize) -> Vec<u16> {
+    pub(crate) fn any(&self, count: usize) -> Vec<u16> {
         let mut running = self.running();
         (0..count).map(|_| running.swap_remove(self.history.below(running.len()))).collect()
     }
 
-    fn start(&self, machine: u16) {
+    pub(crate) fn start(&self, machine: u16) {
         // A real node sets its store aside itself. The simulated one is not in the directory.
         if self.fleet().disk(machine).directory().join("was-removed").exists() {
             self.empty_volume(machine);
@@ -71,22 +72,27 @@ impl Orchestrator {
         self.running.borrow_mut().insert(machine);
     }
 
-    async fn kill(&self, machine: u16) {
+    pub(crate) async fn kill(&self, machine: u16) {
         self.running.borrow_mut().remove(&machine);
         self.fleet().kill(machine).await;
     }
 
-    fn empty_volume(&self, machine: u16) {
+    /// The node is not started again when it ends.
+    pub(crate) fn stop_supervising(&self, machine: u16) {
+        self.running.borrow_mut().remove(&machine);
+    }
+
+    pub(crate) fn empty_volume(&self, machine: u16) {
         self.fleet().disk(machine).put_back(&Disk::default().copy(), false);
     }
 
     /// The state of a node that is in a cluster.
-    fn state(&self, machine: u16) -> Option<Arc<ClusterState>> {
+    pub(crate) fn state(&self, machine: u16) -> Option<Arc<ClusterState>> {
         let of = |node: &Node| (!node.core().is_outside()).then(|| node.core().ring.load().state().clone());
         self.fleet().with(machine, of)?
     }
 
-    fn id(&self, machine: u16) -> Option<NodeId> {
+    pub(crate) fn id(&self, machine: u16) -> Option<NodeId> {
         self.fleet().with(machine, |node| node.core().id)
     }
 
@@ -114,7 +120,7 @@ impl Orchestrator {
         }
     }
 
-    fn reasons(&self) -> Vec<String> {
+    pub(crate) fn reasons(&self) -> Vec<String> {
         let of = |node: &Node| {
             let core = node.core();
             let of_seeds = core.is_outside().then(|| core.founding.waits_for().to_string());
@@ -124,7 +130,7 @@ impl Orchestrator {
     }
 
     /// Waits until exactly these machines are the members, and any one of them may stop.
-    async fn wait_for_members(&self, machines: &[u16]) {
+    pub(crate) async fn wait_for_members(&self, machines: &[u16]) {
         let are_members = |machine: &u16| {
             let ids = machines.iter().map(|machine| Some((self.id(*machine)?, Status::Valid)));
             let wanted: BTreeSet<_> = ids.collect::<Option<_>>()?;
@@ -169,7 +175,7 @@ impl Orchestrator {
         owners.windows(3).any(|replicas| replicas.iter().filter(|owner| ids.contains(owner)).count() >= 2)
     }
 
-    async fn set(&self, key: &'static str, value: String) {
+    pub(crate) async fn set(&self, key: &'static str, value: String) {
         let set = async || {
             let machine = self.running()[0];
             let (operator, value) = (self.fleet().with(machine, Node::administration), value.clone());
@@ -262,7 +268,7 @@ impl Orchestrator {
         self.fleet().network().mend_all();
     }
 
-    fn spare(&self) -> u16 {
+    pub(crate) fn spare(&self) -> u16 {
         (0..MACHINES).find(|machine| !self.running.borrow().contains(machine)).unwrap()
     }
 
@@ -399,6 +405,11 @@ impl Orchestrator {
 }
 
 fn run(seed: u64) -> Result<(), String> {
+    run_with(seed, async |orchestrator| orchestrator.play(seed).await)
+}
+
+/// Forms a cluster, and plays a script under load.
+pub(crate) fn run_with(seed: u64, play: impl AsyncFnOnce(&Orchestrator) + UnwindSafe) -> Result<(), String> {
     crate::first_violation(|| {
         Fleet::run(seed, MACHINES, RING_SIZE, modules, async |fleet| {
             fleet.share_seeds(EXPECTED_NODES);
@@ -413,7 +424,7 @@ fn run(seed: u64) -> Result<(), String> {
                 tokio::select! {
                     biased;
                     () = history.load_with_pauses(REQUEST_PAUSE_MS_MAX) => {}
-                    () = orchestrator.play(seed) => {}
+                    () = play(&orchestrator) => {}
                 }
             };
             tokio::select! {

@@ -129,8 +129,11 @@ impl History {
     }
 
     pub(crate) async fn write(&self, node: u16, kind: Kind) -> Result<(), String> {
-        let record =
-            Record { kind, key: format!("k{}", self.keys.replace(self.keys.get() + 1)), bytes: VALUE_BYTES };
+        self.write_bytes(node, kind, VALUE_BYTES).await
+    }
+
+    pub(crate) async fn write_bytes(&self, node: u16, kind: Kind, bytes: usize) -> Result<(), String> {
+        let record = Record { kind, key: format!("k{}", self.keys.replace(self.keys.get() + 1)), bytes };
         let record = self
             .at(node, async |client| timeout(REQUEST_WITHIN, client.write(&record)).await?.map(|()| record))
             .await?;

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a panic fails the test, which prints its history
 
 mod automation;
+mod capacity;
 #[path = "../client.rs"]
 mod client;
 mod episodes;

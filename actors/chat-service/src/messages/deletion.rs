@@ -9,11 +9,13 @@ use ringwork_cluster::request::ReadResult;
 use ringwork_core::limits::{CLOCK_AHEAD_MS_MAX, CLOCK_DIFFERENCE_MS_MAX};
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::mutant::{Mutant, planted};
-use ringwork_core::routing::quorum::Verdict;
+use ringwork_core::routing::quorum::{Refusal, Verdict};
 use ringwork_http::front::input::Query;
 use ringwork_http::front::{AppState, Problem};
 
 const TOMBSTONES_IN_FLIGHT_MAX: u16 = 100;
+/// The clocks of nodes differ, and what they know of each other is a moment old.
+const UNCONFIRMED_MS_MAX: u64 = 6 * CLOCK_DIFFERENCE_MS_MAX;
 
 pub(crate) async fn delete(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     try_delete(&state, &request).await.unwrap_or_else(Problem::response)
@@ -37,6 +39,16 @@ async fn try_delete(state: &AppState, request: &HttpRequest) -> Result<HttpRespo
         return Err(Problem::bad_request("bad-position", detail));
     }
 
+    // The clock of one node never decides what the others lose.
+    let present = new_id(state, None);
+    check_mark(state, through.min(present))?;
+
+    // Messages with smaller ids may have been sent since the first request.
+    if let Some(receipt) = stored_receipt(state, &user, through, bounds).await? {
+        merge_deletion(state, &user, receipt, bounds).await?;
+        return Ok(HttpResponse::NoContent().finish());
+    }
+
     // If `through` is an alias, the message's current id is above the mark. Delete that message separately, and keep
     // the messages between the two ids.
     if let Some(ChatItem::Keyed { key, id, aliases, content: Some(_), .. }) =
@@ -47,7 +59,6 @@ async fn try_delete(state: &AppState, request: &HttpRequest) -> Result<HttpRespo
     }
 
     // The clocks of nodes differ a little, too. Members of earlier releases do not know tombstones.
-    let present = new_id(state, None);
     let is_of_a_node =
         !through.is_client_minted() && through.time_ms() <= present.time_ms() + 2 * CLOCK_DIFFERENCE_MS_MAX;
     let is_ahead = through > present && !is_of_a_node;
@@ -59,6 +70,33 @@ async fn try_delete(state: &AppState, request: &HttpRequest) -> Result<HttpRespo
     Ok(HttpResponse::NoContent().finish())
 }
 
+/// Refuses a mark at a time that no majority of the members has reached. It would delete what they store until then.
+fn check_mark(state: &AppState, mark: MessageId) -> Result<(), Problem> {
+    if mark.time_ms() <= state.core.reached_ms().saturating_add(UNCONFIRMED_MS_MAX) {
+        return Ok(());
+    }
+    Err(Problem::refused(&Refusal::Unavailable(format!(
+        "this would delete through {mark}, and no majority of the nodes has confirmed that this time has come; try \
+         again later, or at another node"
+    ))))
+}
+
+/// The tombstone that records a complete deletion through an id from the future.
+fn receipt(user: &str, through: MessageId) -> Option<ChatItem> {
+    through.twin().map(|id| ChatItem::tombstone(user, id))
+}
+
+async fn stored_receipt(
+    state: &AppState,
+    user: &str,
+    through: MessageId,
+    bounds: Bounds,
+) -> Result<Option<ChatItem>, Problem> {
+    let Some(receipt) = receipt(user, through) else { return Ok(None) };
+    let page = read_page(state, newest(user, receipt.id().next(), 1), bounds).await?.page;
+    Ok(page.items.iter().any(|item| item.id() == receipt.id() && item.content().is_none()).then_some(receipt))
+}
+
 /// Deletes through an id from the future. A mark there would also delete what a node that is cut off stores until then.
 /// So the mark stays in the present, and each message with a later id from a client gets a tombstone.
 async fn delete_ahead(
@@ -68,12 +106,7 @@ async fn delete_ahead(
     through: MessageId,
     bounds: Bounds,
 ) -> Result<(), Problem> {
-    // This message may not have arrived yet.
     let bury = |id| merge_deletion(state, user, ChatItem::tombstone(user, id), bounds);
-    if through.is_client_minted() {
-        bury(through).await?;
-    }
-
     let mut mark = present;
     let mut is_degraded = false;
     let mut after = Some(present);
@@ -84,21 +117,29 @@ async fn delete_ahead(
         is_degraded |= degraded;
         after = page.next_after();
 
-        // A node's id is ahead only as far as the clocks of nodes differ. A tombstone that is found may be that of a
-        // failed request, with too few copies.
+        // A node's id is usually ahead only as far as the clocks of nodes differ. A tombstone that is found may be
+        // that of a failed request, with too few copies.
         let (of_clients, of_nodes): (Vec<_>, Vec<_>) =
             page.items.iter().map(|item| item.id()).partition(MessageId::is_client_minted);
         mark = of_nodes.into_iter().fold(mark, Ord::max);
+        check_mark(state, mark)?;
         try_join_all(of_clients.into_iter().map(bury)).await?;
     }
 
+    // This message may not have arrived yet.
+    if through.is_client_minted() {
+        bury(through).await?;
+    }
     merge_deletion(state, user, ChatItem::Mark { user: user.to_owned(), through: mark }, bounds).await?;
     if is_degraded {
         return Err(Problem::unknown(
             "too few replicas are up to find all messages whose ids are in the future; delete again to make sure",
         ));
     }
-    Ok(())
+    match receipt(user, through) {
+        Some(receipt) => merge_deletion(state, user, receipt, bounds).await,
+        None => Ok(()),
+    }
 }
 
 /// Pages count tombstones like messages. Returns the position that follows the last real message before `before`.

@@ -133,6 +133,21 @@ fn deleting_through_an_id_from_the_future_spares_what_is_sent_afterwards() {
         assert_eq!(texts(&get("?limit=1000").await), ["later"]);
         assert_eq!(texts(&get("?before=end&limit=1").await), ["later"]);
 
+        // A repeated request deletes nothing more.
+        let repeated = TestRequest::with_uri(&uri).method(Method::DELETE).to_request();
+        let sent =
+            ChatItem::Message { user: "anna".into(), id: new_id(&state, None), content: content("sent") };
+        merge(&state, "anna", sent, bounds()).await.unwrap();
+        assert_eq!(call_service(&app, repeated).await.status(), 204);
+        assert_eq!(texts(&get("?limit=1000").await), ["sent", "later"]);
+
+        // Only a node with a wrong clock makes such an id, and a mark there would delete what the others store.
+        let uri = format!("/chat/users/anna/messages?through={}", id(ahead_ms - 100_000));
+        let refused =
+            call_service(&app, TestRequest::with_uri(&uri).method(Method::DELETE).to_request()).await;
+        assert_eq!(refused.status(), 503);
+        assert_eq!(texts(&get("?limit=1000").await), ["sent", "later"]);
+
         let again = send_with_id(&state, "anna", ahead[0], content("ahead"), bounds()).await.err().unwrap();
         let answer = again.response().into_body().try_into_bytes().unwrap();
         assert_eq!(serde_json::from_slice::<Value>(&answer).unwrap()["code"], "deleted");

@@ -55,8 +55,12 @@ fn moment_of(micros: i128) -> Duration {
     Duration::from_micros(u64::try_from(micros).unwrap_or(0))
 }
 
-/// When the wait of a message began: at its sending, or now if its id is ahead of the clock.
+/// When the wait of a message began: at its sending, or now if its id is a little ahead of the clock. One that is far
+/// ahead does not wait, because its id does not say when it was sent.
 fn waits_since(id: MessageId, now: Now) -> i128 {
+    if id.time_ms() > now.wall_ms.saturating_add(CURSOR_LOOK_BACK_MS) {
+        return micros(now.moment) - 2 * micros(WAIT_MAX);
+    }
     micros(now.moment) - micros(Duration::from_millis(now.wall_ms.saturating_sub(id.time_ms())))
 }
 

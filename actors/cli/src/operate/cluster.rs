@@ -2,7 +2,7 @@
 //! to one node, which may forward it, then prints the result and suggests the next command.
 
 use super::programs;
-use ringwork_cluster::cluster::administration::{ClusterStatus, PlanStatus, StagedChange};
+use ringwork_cluster::cluster::administration::{ClusterStatus, PlanStatus, SizedPlan, StagedChange};
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     CliError, DEFAULT_NODE_URL, NodeArguments, NodeClient, explanation, json_line, write_line,
@@ -378,8 +378,8 @@ async fn make_plan(node: &NodeArguments, output: &mut dyn Write) -> Result<(), C
     if node.json {
         return write_line(output, &json_line(&answer));
     }
-    let plan: PlanStatus = understood(&answer, client.url())?;
-    plan::write(&plan, output)?;
+    let SizedPlan { plan, disks, .. } = understood(&answer, client.url())?;
+    plan::write(&plan, &disks, output)?;
     write_line(output, "")?;
     write_line(output, "nothing is done yet")?;
     write_line(output, &format!("apply this plan:        {}", next_command("cluster commit", node)))?;

@@ -307,6 +307,25 @@ impl Findings {
             self.add("disks", false, format!("the disk of {name} takes 100 ms or more for a sync"), advice);
         }
 
+        if disk.shortfall_after_loss_bytes > 0 {
+            let missing = bytes(disk.shortfall_after_loss_bytes);
+            let found = format!("if another member were lost, {name} would lack {missing} for its share");
+            self.add("disks", false, found, "enlarge the disks or join more nodes");
+        }
+        if disk.refuses_transfers {
+            let advice = "enlarge the disk or join more nodes; 'ringwork cluster cancel' calls a change off";
+            self.add("disks", false, format!("transfers to {name} wait for room on its disk"), advice);
+        }
+        for finding in &disk.set_aside {
+            let found = format!("{name} has set its files aside when it was removed, and {finding}");
+            self.add(
+                "disks",
+                false,
+                found,
+                "keep these files: they may have writes that only this node acknowledged",
+            );
+        }
+
         if let Some(first) = disk.damage.first() {
             let keyspaces = counted(disk.keyspaces_damaged, "damaged keyspace", "damaged keyspaces");
             let advice = "it is replaced from other copies; if this lasts, see docs/failures.md";

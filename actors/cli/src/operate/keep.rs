@@ -2,7 +2,7 @@
 
 use super::cluster::understood;
 use awc::http::Method;
-use ringwork_cluster::cluster::administration::ClusterSetting;
+use ringwork_cluster::cluster::administration::{ClusterSetting, ClusterStatus};
 use ringwork_cluster::context::automation::{EXCLUDED, NOBODY, parse_names};
 use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{
@@ -17,12 +17,14 @@ use std::time::Duration;
 const HELP: &str = "\
 Needs cluster.automatic. All other members hand over their data and leave, and are not admitted
 again until a later 'keep' names them. The command returns when they have left; then you can stop
-their machines. If it times out, they go on leaving. It changes the setting cluster.excluded.
+their machines. If it times out, they go on leaving; naming them in another 'keep' calls that off.
+It changes the setting cluster.excluded.
 
 Example:
   ringwork cluster keep n1 n2 n3";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CANCEL_ATTEMPTS_MAX: usize = 15;
 /// How long no node may answer. A load balancer may still send requests to a node that has just left.
 const UNANSWERED_MAX: Duration = Duration::from_secs(60);
 
@@ -50,6 +52,7 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     let begun = clock.moment();
     let mut answered_at = begun;
     let mut shown = String::new();
+    call_off_leaves(&node.client()?, &kept).await?;
     loop {
         // Each attempt has a new connection, which may reach another node.
         let obstacle = match overview(&node.client()?).await {
@@ -124,6 +127,41 @@ async fn exclude_others(client: &NodeClient, kept: &BTreeSet<String>) -> Result<
         client.ask(Method::PUT, &path, &[], Some(&body)).await?;
     }
     Ok(excluded)
+}
+
+/// Lets the kept members stay that have begun to leave, and gives them their share of the ring again.
+async fn call_off_leaves(client: &NodeClient, kept: &BTreeSet<String>) -> Result<(), CliError> {
+    let kept_with_status = async |status: &str| {
+        let cluster: ClusterStatus = understood(&client.get("/admin/members").await?, client.url())?;
+        let mut members = cluster.members.into_iter();
+        Ok::<_, CliError>(members.find(|it| kept.contains(&it.name) && it.status == status).map(|it| it.name))
+    };
+
+    // The claimant refuses until it has the new setting.
+    let mut attempts_left = CANCEL_ATTEMPTS_MAX;
+    let was_leaving = kept_with_status("leaving").await?.is_some();
+    while kept_with_status("leaving").await?.is_some() {
+        attempts_left -= 1;
+        match client.post("/admin/cluster/cancel", None).await {
+            Err(error) if attempts_left == 0 => return Err(error),
+            Ok(_) => break,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+
+    let members: ClusterStatus = understood(&client.get("/admin/members").await?, client.url())?;
+    if let Some(gone) = members.members.iter().find(|it| kept.contains(&it.name) && it.status == "exiting") {
+        let name = printable(&gone.name);
+        return Err(CliError::Failed(format!(
+            "it is too late to keep {name}; start it again, and it joins anew"
+        )));
+    }
+    if was_leaving {
+        for step in ["rebalance", "plan", "commit"] {
+            client.post(&format!("/admin/cluster/{step}"), None).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Why the machines of the excluded nodes must not stop yet.

@@ -233,6 +233,40 @@ pub struct PlanStatus {
     pub warnings: Vec<String>,
 }
 
+/// The disk of one member during a plan.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct PlannedDisk {
+    /// Its name.
+    pub node: String,
+    /// The size of the disk.
+    pub size_bytes: u64,
+    /// What is in use now, by any program.
+    pub now_bytes: u64,
+    /// What is in use when all partitions have moved.
+    pub after_bytes: u64,
+    /// The most that is in use meanwhile.
+    pub peak_bytes: u64,
+    /// Transfers pause at this use.
+    pub limit_bytes: u64,
+    /// What the disk lacks for this plan. A commit is refused unless it is 0 for all.
+    pub missing_bytes: u64,
+}
+
+/// The effect of a commit, also on the disks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct SizedPlan {
+    /// The effect on the ring.
+    #[serde(flatten)]
+    pub plan: PlanStatus,
+    /// The members that have reported their disks.
+    #[serde(default)]
+    pub disks: Vec<PlannedDisk>,
+}
+
 impl PlanStatus {
     /// Partitions that have to be passed on after a commit. Those that are taken by force change hands at once.
     pub fn passed_on(&self) -> usize {
@@ -493,6 +527,19 @@ pub trait Administration: Send + Sync {
     fn commit(&self) -> Answering<PlanStatus>;
     /// Discards the staged changes.
     fn clear(&self) -> Answering<()>;
+    /// The same as [`Self::plan`], with the disks.
+    #[doc(hidden)]
+    fn sized_plan(&self) -> Answering<SizedPlan> {
+        let plan = self.plan();
+        Box::pin(async move { Ok(SizedPlan { plan: plan.await?, disks: Vec::new() }) })
+    }
+    /// Calls off the committed changes that are not complete.
+    #[doc(hidden)]
+    fn cancel(&self) -> Answering<()> {
+        Box::pin(async {
+            Err(AdministrationRefusal::new("feature-missing", "this node cannot call a change off"))
+        })
+    }
     /// The settings that can be changed at run time, with their values on the node that was asked.
     fn settings(&self) -> Vec<ClusterSetting>;
     /// One of these settings.

@@ -4,6 +4,7 @@
 mod rules;
 
 use crate::cluster::administration::AdministrationRefusal;
+use crate::cluster::capacity::Forecast;
 use crate::cluster::claimant::change;
 use crate::cluster::compatibility;
 use crate::cluster::ring_manager::RingManager;
@@ -17,6 +18,7 @@ use ringwork_core::internal::automation::{Observation, Step};
 use ringwork_core::internal::copies;
 use ringwork_core::wire::codec;
 use ringwork_net::{Network, Responder, families, revocation};
+use ringwork_platform::locks::locked;
 use ringwork_platform::post::Postbox;
 use rules::{Situation, Wait};
 use serde::{Deserialize, Serialize};
@@ -53,11 +55,18 @@ pub async fn run(node: Weak<NodeCore>, ring_manager: Postbox<RingManager>) {
 /// Notes when this node begins to leave. Returns whether it must stay although it may hold nothing, because load
 /// balancers may not have noticed yet that it is not ready.
 pub(crate) fn delays_exit(node: &NodeCore, status: Option<Status>) -> bool {
-    let is_leaving = matches!(status, Some(Status::Leaving | Status::Exiting));
-    node.automation().filter(|_| is_leaving).is_some_and(|automation| {
-        let now = node.clock.moment();
-        now < *automation.leaving_since.get_or_init(|| now) + LEAVING_FOR_MIN
-    })
+    let Some(automation) = node.automation() else { return false };
+    let mut since = locked(&automation.leaving_since);
+    let now = node.clock.moment();
+    match status {
+        Some(Status::Leaving | Status::Exiting) => now < *since.get_or_insert(now) + LEAVING_FOR_MIN,
+        Some(Status::Valid) => {
+            // Its leave may have been called off.
+            *since = None;
+            false
+        }
+        _ => false,
+    }
 }
 
 /// The observations of this node and of the members that answer and have the automation.
@@ -79,25 +88,28 @@ async fn act(
     let me = node.id;
     let state = node.ring.load().state().clone();
     let policy = automation.policy(node);
+    let unfit = automation.unfit(node.clock.moment());
 
     let own = [(me, automation.observe(node))].into();
-    if !(Situation { me, state: &state, policy: &policy, observations: &own }).is_due() {
+    if !(Situation { me, state: &state, policy: &policy, observations: &own, unfit: &[] }).is_due() {
         return Ok(());
     }
 
     let observations = survey(node, automation).await;
-    let situation = Situation { me, state: &state, policy: &policy, observations: &observations };
+    let situation =
+        Situation { me, state: &state, policy: &policy, observations: &observations, unfit: &unfit };
     let Some(step) = situation.decide()? else { return Ok(()) };
 
     let staged = state.with_step_staged(&step, me).map_err(|refusal| refusal.detail)?;
     let next = match step {
         Step::Forget(_) => staged,
-        _ => plan_and_commit(node, staged).await?,
+        _ => plan_and_commit(node, automation, &step, staged).await?,
     };
 
     // A plan for a large ring takes seconds, in which a member may have returned.
     let observations = survey(node, automation).await;
-    let situation = Situation { me, state: &state, policy: &policy, observations: &observations };
+    let situation =
+        Situation { me, state: &state, policy: &policy, observations: &observations, unfit: &unfit };
     let outdated = "the cluster has changed while a step was planned";
     if situation.decide()?.as_ref() != Some(&step) {
         return Err(outdated.to_owned());
@@ -138,8 +150,14 @@ async fn spare_certificate(node: &NodeCore, joiner: NodeId, name: String) -> Res
 }
 
 /// The state after the commit of what is staged, if an operator's commit would be accepted, too.
-async fn plan_and_commit(node: &Arc<NodeCore>, staged: ClusterState) -> Result<ClusterState, Wait> {
-    if node.record().copies().step != copies::Step::Done {
+async fn plan_and_commit(
+    node: &Arc<NodeCore>,
+    automation: &Automation,
+    step: &Step,
+    staged: ClusterState,
+) -> Result<ClusterState, Wait> {
+    // A raise may need a removal or more room to end, but never a leave.
+    if matches!(step, Step::Leave(_)) && node.record().copies().step != copies::Step::Done {
         return Err("the number of copies is being raised".to_owned());
     }
 
@@ -150,6 +168,11 @@ async fn plan_and_commit(node: &Arc<NodeCore>, staged: ClusterState) -> Result<C
 
     if let Some(objection) = compatibility::objections(node, &staged, &plan).await.into_iter().next() {
         return Err(objection);
+    }
+    if let Err(refusal) = Forecast::of(node, &staged, &plan).await.check() {
+        let reason = format!("it has not {}, because {refusal}", step.describe(&staged));
+        automation.note_unfit(step.clone(), reason.clone(), node.clock.moment());
+        return Err(reason);
     }
     staged.committed_with(&plan, node.id).map_err(|refusal| refusal.detail)
 }
@@ -184,7 +207,7 @@ async fn predecessor_named(node: &NodeCore, name: &str) -> Result<Predecessor, N
     if observations.contains_key(&member) {
         return Err(NoSuccession::MemberIsRunning);
     }
-    Situation { me: node.id, state: &state, policy: &policy, observations: &observations }
+    Situation { me: node.id, state: &state, policy: &policy, observations: &observations, unfit: &[] }
         .check_succession(member)?;
 
     let action = format!("let a node with an empty volume go on as {name}");

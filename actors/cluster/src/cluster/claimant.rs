@@ -2,12 +2,13 @@
 //! own state to the claimant. The claimant merges that state, carries out the request, and replies with its state, so
 //! that the node that was asked sees the result. This module decides nothing about plans (core does).
 
-use crate::cluster::administration::{AdministrationRefusal, PlanStatus};
+use crate::cluster::administration::{AdministrationRefusal, PlanStatus, PlannedDisk};
+use crate::cluster::capacity::Forecast;
 use crate::cluster::compatibility::{self, INCOMPATIBLE};
 use crate::cluster::plan_status::{admitted, down_source_warnings, down_target_warnings, plan_status};
 use crate::cluster::ring_manager::{Change, Changed, RingManager, RingMessage};
 use crate::context::node_core::NodeCore;
-use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState, Plan};
+use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState, Plan, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::advice::PROGRAM;
@@ -53,6 +54,8 @@ pub(crate) enum Command {
     Commit,
     /// Discard the staged changes.
     Clear,
+    /// Call off the committed changes that are not complete.
+    Cancel,
 }
 
 /// The result of a request, with a plan for the requests that compute one.
@@ -176,6 +179,28 @@ pub(crate) async fn administer(
     response.outcome
 }
 
+/// Has the claimant make a plan, and works out the disks here. The claimant's answer has no place for them, because
+/// earlier releases read it too.
+pub(crate) async fn plan_with_disks(
+    node: &Arc<NodeCore>,
+    ring_manager: &Postbox<RingManager>,
+) -> (Outcome, Vec<PlannedDisk>) {
+    let outcome = administer(node, ring_manager, Command::Plan).await;
+    let state = node.ring.load().state().clone();
+    let (planner, copies) = (state.clone(), node.quorum.n_val);
+    if outcome.is_err() {
+        return (outcome, Vec::new());
+    }
+
+    // Plans are deterministic, so this is the same one unless the state has changed.
+    match node.spawner.on_pool_for(move || planner.plan_for(copies)).await {
+        Ok(Ok(plan)) if state.staging().shown() == Some(plan.digest) => {
+            (outcome, Forecast::of(node, &state, &plan).await.disks())
+        }
+        _ => (outcome, Vec::new()),
+    }
+}
+
 /// Refuses a request that this node cannot read.
 pub fn refuse(node: &NodeCore, respond: Responder, code: &str, why: String) {
     let state = ClusterState::clone(node.ring.load().state());
@@ -255,12 +280,31 @@ async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, co
             })
             .await
         }
+        Command::Cancel => {
+            refuse_if_excluded(node)?;
+            change(ring_manager, move |state| state.call_off(me)).await
+        }
         Command::Plan | Command::ShownPlan | Command::Commit => {
             return run_plan_command(node, ring_manager, &command).await;
         }
     };
 
     staged.map(|_| None)
+}
+
+/// The automation would let the same members leave again at once.
+fn refuse_if_excluded(node: &NodeCore) -> Result<(), AdministrationRefusal> {
+    let leavers = Vec::from_iter(node.ring.load().state().leavers().into_iter().map(|it| node.name_of(it)));
+    let is_excluded =
+        |name: &Arc<str>| node.automation().is_some_and(|automation| automation.is_excluded(name));
+    if leavers.is_empty() || !leavers.iter().all(is_excluded) {
+        return Ok(());
+    }
+    let names = leavers.join(", ");
+    let detail = format!(
+        "cluster.excluded names {names}: call that off with '{PROGRAM} cluster keep' and all members"
+    );
+    Err(AdministrationRefusal::new("still-excluded", detail))
 }
 
 /// Computes the plan on the pool, and carries out the request with it unless the state has changed meanwhile.
@@ -314,6 +358,12 @@ async fn run_plan_command(
         status
             .warnings
             .extend(objections.iter().map(|objection| format!("a commit is refused: {objection}")));
+        match Forecast::of(node, &state, &plan).await.check() {
+            Err(refusal) if *command == Command::Commit => return Err(refusal),
+            fits => {
+                status.warnings.extend(fits.err().map(|refusal| format!("a commit is refused: {refusal}")))
+            }
+        }
         status.warnings.extend(compatibility::warnings(node, &state, &plan));
         status.warnings.extend(compatibility::warning_of_last_copies(node, &plan).await);
 
@@ -386,12 +436,18 @@ pub(crate) async fn place_anew(
     let me = node.id;
     let state = change(ring_manager, |_| Ok(())).await?.with_only_a_rebalance_staged(me);
     let copies = node.quorum.n_val;
+    let planner = state.clone();
     let plan = node
         .spawner
-        .on_pool_for(move || state.plan_for(copies))
+        .on_pool_for(move || planner.plan_for(copies))
         .await
         .map_err(|_| AdministrationRefusal::new("overloaded", "the worker pool is full"))?
         .map_err(refusal)?;
+
+    // A leave can wait for room. Partitions whose target is removed cannot, because they would never have a holder.
+    if state.target().owners().iter().all(|owner| state.status(*owner).is_some_and(Status::can_own)) {
+        Forecast::of(node, &state, &plan).await.check()?;
+    }
 
     let commit = move |state: &mut ClusterState| {
         if !state.wishes_to_removed(me) {

@@ -237,9 +237,9 @@ impl MetadataManager {
                 let file = file.clone();
                 let metadata = metadata.clone();
                 match node.spawner.on_pool_for(move || file::keep(&file, &metadata)).await {
-                    Ok(result) => return result,
-                    // The pool is full of longer work, but the metadata has to be written.
-                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                    Ok(result) if !result.as_ref().is_err_and(|error| error.is_disk_full()) => return result,
+                    // The pool or the disk is full, but the metadata has to be written.
+                    _ => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         };

@@ -2,6 +2,7 @@
 //! that it finds. The claimant records the program and the retention, and takes a raise of the number of copies through
 //! its steps.
 
+use crate::cluster::capacity;
 use crate::context::cluster_record::{self, COPIES_KEY, PROGRAM_KEY, RETENTION_KEY, Record, Retention};
 use crate::context::condition::{self, Condition};
 use crate::context::losses;
@@ -87,9 +88,22 @@ async fn update(node: &NodeCore, compared: &mut Runs) {
     }
 
     let conditions = condition::survey(node).await;
-    let Some(next) = next_record(state, &record, &conditions) else { return };
+    let Some(mut next) = next_record(state, &record, &conditions) else { return };
     if next == record {
         *compared = runs;
+        return;
+    }
+
+    let is_raise = |(before, after): &(Copies, Copies)| after.written > before.written;
+    if let Some((before, after)) = record.copies.zip(next.copies).filter(is_raise) {
+        let conditions = condition::survey_with_disks(node).await;
+        let disks = conditions.iter().filter_map(|(member, it)| Some((*member, it.disk.as_ref()?)));
+        if capacity::obstacle_to_raise(state, disks, before.written, after.written).is_some() {
+            // `doctor` says why the raise waits.
+            next.copies = record.copies;
+        }
+    }
+    if next == record {
         return;
     }
 

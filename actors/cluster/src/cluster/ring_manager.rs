@@ -254,9 +254,9 @@ impl RingManager {
                             }
                             return Ok(());
                         }
-                        Ok(failed) => return failed,
-                        // The pool is full of longer work, but the state has to be written.
-                        Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                        Ok(Err(error)) if !error.is_disk_full() => return Err(error),
+                        // The pool or the disk is full, but the state has to be written.
+                        _ => tokio::time::sleep(Duration::from_millis(20)).await,
                     }
                 }
             }
@@ -319,6 +319,7 @@ impl RingManager {
             || self.node.generations.has_passed_on(&self.state)
             || !self.node.generations.with_inbound().is_empty()
             || self.node.entity_hooks().is_some_and(|hooks| hooks.replicas.has_replicas());
+        self.state.stay_if_needed(me);
         let must_stay = super::automation::delays_exit(&self.node, self.state.status(me));
         if self.state.exit_when_empty(me, hinted || must_stay) {
             tracing::info!("this node has given away all it held, and leaves the cluster");

@@ -6,7 +6,7 @@ use crate::context::run_time_settings::RunTimeSetting;
 use ringwork_core::cluster::metadata::Family;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
-use ringwork_core::internal::automation::{Observation, Policy, Presence};
+use ringwork_core::internal::automation::{Observation, Policy, Presence, Step};
 use ringwork_core::limits::NODE_NAME_BYTES_MAX;
 use ringwork_platform::locks::locked;
 use ringwork_platform::telemetry::Counter;
@@ -28,6 +28,8 @@ const EXCLUDED_MAX: usize = 256;
 const ACTIONS_KEPT: usize = 20;
 /// A node that waits for a cluster asks its seeds more often than this.
 const CANDIDATE_COUNTS_FOR: Duration = Duration::from_secs(30);
+/// The pause before a step that did not fit on the disks is planned again.
+const UNFIT_FOR: Duration = Duration::from_secs(15);
 
 /// The settings of automatic membership.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +73,9 @@ pub struct Automation {
     candidates: Mutex<BTreeMap<NodeId, Moment>>,
     is_formed: AtomicBool,
     /// When this run of the node has seen that it leaves by plan. Its final state no longer shows that.
-    pub(crate) leaving_since: OnceLock<Moment>,
+    pub(crate) leaving_since: Mutex<Option<Moment>>,
+    /// The steps for which the disks have had no room, each with the reason and the time.
+    unfit: Mutex<Vec<(Step, String, Moment)>>,
     pub(crate) predecessor: OnceLock<Predecessor>,
     /// Whether this run of the node has been told that a running member has its name.
     pub(crate) has_namesake: AtomicBool,
@@ -92,7 +96,8 @@ impl Automation {
                 presence: Mutex::default(),
                 candidates: Mutex::default(),
                 is_formed: AtomicBool::new(false),
-                leaving_since: OnceLock::new(),
+                leaving_since: Mutex::default(),
+                unfit: Mutex::default(),
                 predecessor: OnceLock::new(),
                 has_namesake: AtomicBool::new(false),
                 actions: Counter::default(),
@@ -136,7 +141,7 @@ impl Automation {
 
     /// Whether this run of the node hands over its data, or has done so. It is not ready then.
     pub fn has_begun_to_leave(&self) -> bool {
-        self.leaving_since.get().is_some()
+        locked(&self.leaving_since).is_some()
     }
 
     pub(crate) fn is_excluded(&self, name: &str) -> bool {
@@ -172,13 +177,30 @@ impl Automation {
             missing: losses::missing_here(node).into_keys().collect(),
             groups,
             groups_working,
+            lacks_room: node.lacks_room(),
         }
     }
 
-    /// Logs the reason if it is new.
+    pub(crate) fn note_unfit(&self, step: Step, reason: String, now: Moment) {
+        locked(&self.unfit).push((step, reason, now));
+    }
+
+    /// The steps that are not planned again yet.
+    pub(crate) fn unfit(&self, now: Moment) -> Vec<(Step, String)> {
+        let mut unfit = locked(&self.unfit);
+        // All expire together, so that the steps that are preferred do not take each other's turn for ever.
+        if unfit.last().is_some_and(|(.., at)| now >= *at + UNFIT_FOR) {
+            unfit.clear();
+        }
+        unfit.iter().map(|(step, reason, _)| (step.clone(), reason.clone())).collect()
+    }
+
+    /// Logs the reason if it is new, apart from its figures.
     pub(crate) fn note_wait(&self, reason: Option<String>) {
         let before = std::mem::replace(&mut locked(&self.status).waits_because, reason.clone());
-        if let Some(reason) = reason.filter(|reason| before.as_ref() != Some(reason)) {
+        let words =
+            |text: &String| String::from_iter(text.split(' ').filter(|word| word.parse::<f64>().is_err()));
+        if let Some(reason) = reason.filter(|reason| before.as_ref().map(words) != Some(words(reason))) {
             tracing::info!("the automation waits: {reason}");
         }
     }

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::automation::Observation;
+use ringwork_core::internal::capacity::DiskReport;
 use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::internal::features::CLUSTER_RECORD;
 use ringwork_core::internal::losses::Missing;
@@ -47,10 +48,13 @@ pub(crate) struct Condition {
     /// `None` without `cluster.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) automation: Option<Observation>,
+    /// Only if it was asked for, because it is large.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk: Option<DiskReport>,
 }
 
 impl Condition {
-    fn of(node: &NodeCore) -> Self {
+    fn of(node: &NodeCore, with_disk: bool) -> Self {
         let own = &node.record().own;
         let copies = node.record().current().copies;
 
@@ -71,6 +75,7 @@ impl Condition {
             obstacles,
             has_caught_up: has_caught_up(node),
             automation: node.automation().map(|automation| automation.observe(node)),
+            disk: with_disk.then(|| node.disk_report()).flatten(),
         }
     }
 }
@@ -139,14 +144,26 @@ pub fn is_of_earlier_release(node: &NodeCore, member: NodeId) -> bool {
 /// Answers the other members from now on.
 pub fn serve(node: &Arc<NodeCore>) {
     let weak = Arc::downgrade(node);
-    node.calls.answer(SERVICE, move |_, answer| {
-        let json = weak.upgrade().and_then(|node| serde_json::to_string(&Condition::of(&node)).ok());
+    node.calls.answer(SERVICE, move |question, answer| {
+        // Releases up to 0.3.0 ask with an empty question, and do not read ours.
+        let with_disk = codec::decode(&question).unwrap_or(false);
+        let json =
+            weak.upgrade().and_then(|node| serde_json::to_string(&Condition::of(&node, with_disk)).ok());
         json.and_then(|json| codec::encode(&json).ok()).map(answer);
     });
 }
 
 /// The conditions of the members that answer, this node included.
 pub(crate) async fn survey(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
+    ask_members(node, false).await
+}
+
+/// The same with their disks.
+pub(crate) async fn survey_with_disks(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
+    ask_members(node, true).await
+}
+
+async fn ask_members(node: &NodeCore, with_disk: bool) -> BTreeMap<NodeId, Condition> {
     let view = node.ring.load_full();
     let members = view.state().members().map(|(member, _)| member);
     let asked = members.filter(|member| {
@@ -154,7 +171,7 @@ pub(crate) async fn survey(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
     });
 
     let ask = async |member| {
-        let json: String = node.ask_node(member, SERVICE, &(), ANSWER_WITHIN).await.ok()?;
+        let json: String = node.ask_node(member, SERVICE, &with_disk, ANSWER_WITHIN).await.ok()?;
         Some((member, serde_json::from_str(&json).ok()?))
     };
     join_all(asked.map(&ask)).await.into_iter().flatten().collect()

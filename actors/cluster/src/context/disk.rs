@@ -1,12 +1,32 @@
 //! The state of a node's disk, for operators and for the groups of entities.
 
 use crate::context::node_core::NodeCore;
+use ringwork_core::ids::Partition;
+use ringwork_core::internal::capacity::{DiskReport, shortfall_after_loss};
 use ringwork_core::internal::integrity::Scrubbing;
-use ringwork_core::module::store::Space;
+use ringwork_core::module::store::{Fullness, KeyspaceId, Space};
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
+use ringwork_store::groups::is_of_groups;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// A commit or a sync that takes this long counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// A sender repeats a refused offer within this time.
+const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(30);
+
+type SizeCheck = Box<dyn Fn() -> u64 + Send>;
+
+/// What the parts of a node have said about its disk.
+#[derive(Default)]
+pub(crate) struct DiskNotes {
+    index_sizes: Mutex<Vec<SizeCheck>>,
+    /// When a transfer was last refused for lack of room.
+    refused_at: Mutex<Option<Moment>>,
+    set_aside: Mutex<Vec<String>>,
+}
 
 /// See [`NodeCore::disk_health`].
 #[derive(Clone, Debug, Default)]
@@ -24,6 +44,12 @@ pub struct DiskHealth {
     pub partitions_rebuilding: usize,
     /// The search for damage, and the files that it has set aside.
     pub scrubbing: Scrubbing,
+    /// The room that the node would lack for its share if another member were removed.
+    pub shortfall_after_loss_bytes: u64,
+    /// A transfer to this node waits for room.
+    pub refuses_transfers: bool,
+    /// The data from before a removal of this node that is not in the cluster, each with what to do.
+    pub set_aside: Vec<String>,
 }
 
 impl NodeCore {
@@ -39,7 +65,84 @@ impl NodeCore {
             damaged: damaged.map(|(keyspace, cause)| format!("{keyspace}: {cause}")).collect(),
             partitions_rebuilding: self.generations.lacking(self.ring.load().state(), self.id).len(),
             scrubbing: integrity.map(|store| store.scrubbing()).unwrap_or_default(),
+            shortfall_after_loss_bytes: self.store.space().map(Space::usage).map_or(0, |usage| {
+                let (state, data_bytes) =
+                    (self.ring.load().state().clone(), usage.data_bytes + self.index_bytes());
+                shortfall_after_loss(&state, self.id, self.copies(), data_bytes, usage.spare_bytes())
+            }),
+            refuses_transfers: self.refuses_transfers(),
+            set_aside: locked(&self.modules.disk.set_aside).clone(),
         }
+    }
+
+    /// Which writers have to pause.
+    #[doc(hidden)]
+    #[inline]
+    pub fn disk_fullness(&self) -> Fullness {
+        self.store.space().map_or(Fullness::Roomy, Space::fullness)
+    }
+
+    /// Adds a check for the size of indexes that lie beside the store, and move with the partitions.
+    #[doc(hidden)]
+    pub fn report_index_bytes(&self, check: impl Fn() -> u64 + Send + 'static) {
+        locked(&self.modules.disk.index_sizes).push(Box::new(check));
+    }
+
+    /// See [`DiskHealth::set_aside`].
+    #[doc(hidden)]
+    pub fn report_set_aside(&self, findings: Vec<String>) {
+        *locked(&self.modules.disk.set_aside) = findings;
+    }
+
+    fn index_bytes(&self) -> u64 {
+        locked(&self.modules.disk.index_sizes).iter().map(|check| check()).sum()
+    }
+
+    pub(crate) fn note_lack_of_room(&self) {
+        if !self.refuses_transfers() {
+            tracing::warn!("transfers to this node wait, because its disk has no room for them");
+        }
+        *locked(&self.modules.disk.refused_at) = Some(self.clock.moment());
+    }
+
+    fn refuses_transfers(&self) -> bool {
+        locked(&self.modules.disk.refused_at).is_some_and(|at| self.clock.moment() < at + REFUSAL_COUNTS_FOR)
+    }
+
+    /// Whether this node has to give data away before it can take more.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.disk_fullness() > Fullness::Roomy || self.refuses_transfers()
+    }
+
+    /// `None` if the node has no disk, or the system does not tell its size.
+    pub(crate) fn disk_report(&self) -> Option<DiskReport> {
+        let space = self.store.space()?;
+        let usage = Some(space.usage()).filter(|usage| usage.disk_bytes > 0)?;
+        let state = self.ring.load().state().clone();
+
+        let (mut partitions, mut groups) = (BTreeMap::<Partition, u64>::new(), BTreeMap::<u16, u64>::new());
+        let held = Vec::from_iter(state.held_by(self.id));
+        let index_share_bytes = self.index_bytes() / held.len().max(1) as u64;
+        partitions.extend(held.into_iter().map(|partition| (partition, index_share_bytes)));
+        for (keyspace, bytes) in space.keyspace_bytes() {
+            match &keyspace {
+                KeyspaceId::Vnode { partition, .. } if is_of_groups(&keyspace) => {
+                    *groups.entry(partition.0).or_default() += bytes;
+                }
+                KeyspaceId::Vnode { partition, .. } => *partitions.entry(*partition).or_default() += bytes,
+                KeyspaceId::Node => {}
+            }
+        }
+
+        let reclaimable_bytes = usage.used_bytes.saturating_sub(usage.data_bytes);
+        Some(DiskReport {
+            size_bytes: usage.disk_bytes,
+            used_bytes: usage.disk_bytes.saturating_sub(usage.free_bytes + reclaimable_bytes),
+            spare_bytes: usage.spare_bytes(),
+            partitions: partitions.into_iter().collect(),
+            lacking: self.generations.lacking(&state, self.id).into_iter().collect(),
+            groups: groups.into_iter().collect(),
+        })
     }
 
     /// See [`DiskHealth::is_hung`].

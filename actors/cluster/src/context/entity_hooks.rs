@@ -51,6 +51,11 @@ pub trait Replicas: Send + Sync {
     fn working_groups(&self) -> (usize, usize) {
         (0, 0)
     }
+
+    /// The nodes that this state asks for as the voters of each group.
+    fn voters(&self, _state: &ClusterState) -> Vec<Vec<NodeId>> {
+        Vec::new()
+    }
 }
 
 /// Connects entities with the timers, messages and effects of other modules.
@@ -187,7 +192,7 @@ pub fn may_change_cluster(node: &NodeCore) -> bool {
 
 /// The refusal of a write, if the disk is nearly full.
 pub fn without_space(node: &NodeCore) -> Option<Refusal> {
-    node.without_space(|| true)
+    node.without_space(true, || true)
 }
 
 /// Counts an attempt of a job. `failed` is the job after a failure.

@@ -79,6 +79,10 @@ pub trait Reachable: Any + Send + Sync {
         held: Ownership,
         items: Vec<Bytes>,
     ) -> Later<Result<(), String>>;
+    /// The same as a fallback.
+    fn merge_hints(self: Arc<Self>, _: Partition, _: Ownership, _: Vec<Bytes>) -> Later<Result<(), String>> {
+        Box::pin(async { Err("this service keeps no hints".to_owned()) })
+    }
     /// Begins to carry out jobs, on the calling thread.
     fn start_jobs(self: Arc<Self>);
 }
@@ -97,6 +101,7 @@ pub struct Modules {
     pub(crate) failures: AtomicU64,
     pub(crate) given_up: AtomicU64,
     pub(crate) backlogs: Backlogs,
+    pub(crate) disk: super::disk::DiskNotes,
     /// The measurements of methods, steps and effects.
     pub activity: Activity,
     /// The calls that this node refuses because they have hung or crashed a node.

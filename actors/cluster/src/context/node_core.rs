@@ -15,7 +15,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{Boot, Generation, NodeId, Partition, RequestId};
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::module::keyspace::cache::CacheBudget;
-use ringwork_core::module::store::{Space, Store};
+use ringwork_core::module::store::{Fullness, Store};
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::routing::quorum::{QuorumDefaults, Refusal};
 use ringwork_net::Network;
@@ -351,13 +351,13 @@ impl NodeCore {
     }
 
     /// The refusal of a write that needs space, if the disk is nearly full.
-    pub(crate) fn without_space(&self, needs_space: impl FnOnce() -> bool) -> Option<Refusal> {
-        (self.store.space().is_some_and(Space::is_full) && needs_space()).then(|| {
-            let name = &self.name;
-            Refusal::Unavailable(format!(
-                "the disk of node {name} is nearly full; it takes only reads and deletes"
-            ))
-        })
+    pub(crate) fn without_space(&self, writes: bool, adds_data: impl FnOnce() -> bool) -> Option<Refusal> {
+        let state = match self.disk_fullness() {
+            Fullness::Exhausted if writes => "full; it takes only reads",
+            Fullness::Full if writes && adds_data() => "nearly full; it takes only reads and deletes",
+            _ => return None,
+        };
+        Some(Refusal::Unavailable(format!("the disk of node {} is {state}", self.name)))
     }
 
     /// Has the ring manager find out again which replicas are complete.

@@ -12,7 +12,8 @@ pub struct AdministrationRefusal {
     /// `already-a-member`, `node-holds-data`, `only-member`, `already-leaving`, `still-joining`, `not-a-replacement`,
     /// `contradicts-staged`, `node-is-up`, `joiner-is-down`, `unknown-node`, `bad-location`, `stopping`,
     /// `store-failed`, `deadline`, `bad-limit`, `unknown-setting`, `bad-setting`, `feature-missing`, `overloaded`,
-    /// `unknown-partition`, `not-the-holder`, `metadata-full`, `not-yet`.
+    /// `unknown-partition`, `not-the-holder`, `metadata-full`, `not-yet`, `no-room`, `nothing-to-cancel`,
+    /// `still-excluded`.
     pub code: String,
     /// Why, and what to do.
     pub detail: String,

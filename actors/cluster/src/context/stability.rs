@@ -10,7 +10,7 @@ use ringwork_core::internal::confirmed::{ConfirmedClock, JUMP_MS_MAX, MajorityTi
 use ringwork_core::internal::copies::Step;
 use ringwork_core::internal::features::{LATE_MESSAGES, STABLE_TIME};
 use ringwork_core::internal::stability::{Stability, round_interval_ms};
-use ringwork_core::module::store::StoreError;
+use ringwork_core::module::store::{KeyspaceId, Store, StoreError, read_stored};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::Directory;
 use ringwork_core::wire::Wire;
@@ -320,6 +320,30 @@ impl Times {
             .map_err(|own_ms| Duration::from_millis(theirs.confirmed_ms.saturating_sub(own_ms)))
     }
 
+    /// Refuses the store of a node that was removed if merging its data could bring back what was deleted since. The
+    /// rounds have not waited for that node, so its age decides.
+    pub(crate) fn check_former(node: &NodeCore, former: &dyn Store) -> Result<(), String> {
+        let read = || {
+            let value = former.open(&KeyspaceId::Node)?.tree.get(KEY.as_bytes())?;
+            value.map_or(Ok(None), |value| read_stored::<Row>("the stable time", &value))
+        };
+        let theirs = read().map_err(|error: StoreError| error.to_string())?.map(|row| row.stability);
+        let cluster = node.ring.load().state().cluster();
+        let theirs = theirs
+            .filter(|theirs| theirs.cluster == cluster)
+            .ok_or("it is not known to be of this cluster")?;
+
+        let tenths = if node.link_directory().sources.is_empty() { 9 } else { 1 };
+        let is_young = Self::change(node, |state| {
+            let Some(kept) = state.kept.on_disk else { return true };
+            let oldest_ms = node.majority_ms().saturating_sub(milliseconds(kept / 10 * tenths));
+            let ours = &state.row.stability;
+            theirs.era == ours.era && theirs.own_ms >= Some(oldest_ms.max(ours.forgotten_ms))
+        });
+        let why = "it is older than the tombstones, so deleted data could return";
+        if is_young == Some(true) { Ok(()) } else { Err(why.to_owned()) }
+    }
+
     /// Notes that a member runs a release that expires tombstones by its clock.
     pub fn note_earlier_release(node: &NodeCore) {
         Self::change(node, |state| {
@@ -370,6 +394,16 @@ impl NodeCore {
     #[doc(hidden)]
     pub fn majority_ms(&self) -> u64 {
         self.clock.wall_ms().saturating_sub(self.modules.times.lead_ms.load(Ordering::Relaxed))
+    }
+
+    /// The latest time that a majority of the members is known to have reached. On a node that has started while it was
+    /// cut off, this is the time at which it stopped.
+    #[doc(hidden)]
+    pub fn reached_ms(&self) -> u64 {
+        let members = Vec::from_iter(admitted(self.ring.load().state()));
+        let reached_ms =
+            self.cluster_clock.majority_time(&members, self.id).map_or(0, |time| time.reached_ms);
+        reached_ms.max(self.modules.times.confirmed_ms.load(Ordering::Relaxed))
     }
 
     /// A part of the cluster's id, if it has ever had a link. Readers can then come with positions of another cluster.

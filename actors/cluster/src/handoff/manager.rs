@@ -18,8 +18,8 @@ use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::handoff::schedule::Decisions;
 use ringwork_core::handoff::schedule::{Repair, Running, Start};
 use ringwork_core::handoff::{
-    Amount, GenerationId, Kind, Outcome, RepairAnswer, Repairs, Schedule, ScheduleInput, SendingEvent,
-    SendingPlan, SessionId,
+    Amount, CancelReason, GenerationId, Kind, Outcome, Refusal, RepairAnswer, Repairs, Schedule,
+    ScheduleInput, SendingEvent, SendingPlan, SessionId,
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
@@ -33,8 +33,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+mod forwarding;
 mod offers;
 mod repair;
+pub(super) mod room;
 
 use offers::IncomingTransfer;
 pub(crate) use offers::Offered;
@@ -155,6 +157,8 @@ pub struct HandoffManager {
     /// checked.
     emptied: BTreeSet<Partition>,
     clearing: BTreeSet<Partition>,
+    /// Why the last attempt of a transfer was refused or has failed, where only the receiver knows that.
+    setbacks: BTreeMap<(Partition, NodeId), String>,
     /// Offers that wait for the end of a transfer in the other direction.
     crossed: Vec<Offered>,
     /// The cluster state that the schedule was last told about.
@@ -185,6 +189,7 @@ impl HandoffManager {
             absorb_after_ms: BTreeMap::new(),
             emptied: BTreeSet::new(),
             clearing: BTreeSet::new(),
+            setbacks: BTreeMap::new(),
             crossed: Vec::new(),
             seen_state: None,
             up: BTreeSet::new(),
@@ -256,6 +261,8 @@ impl HandoffManager {
         let decisions = self.schedule.decide(now_ms, &around);
 
         self.show_waiting(&hints, &filled, &later, &state, &decisions.start);
+        self.forward_hints(&view, &hints, ctx);
+        self.setbacks.retain(|(partition, _), _| hints.contains(partition) || filled.contains(partition));
         self.up = up;
         let wake_at_ms = decisions.wake_at_ms;
         self.apply(decisions, &state, now_ms, ctx);
@@ -286,7 +293,8 @@ impl HandoffManager {
 
     /// Those of these partitions that wait for the move of a neighbour.
     fn moving_later(&self, view: &RingView, moving: &BTreeSet<Partition>) -> BTreeSet<Partition> {
-        if moving.is_empty() {
+        // A full node gives first. Its receiver may be waiting to hand it the neighbour, for which it has no room.
+        if moving.is_empty() || self.context.node.lacks_room() {
             return BTreeSet::new();
         }
 
@@ -388,7 +396,10 @@ impl HandoffManager {
                 Availability::Suspect => "the receiver is late",
                 Availability::Up if node.handoff.paused() => "transfers are paused",
                 Availability::Up if later.contains(&partition) => "the receiver hands over a neighbour first",
-                Availability::Up => "its turn has not come, or it is tried again soon",
+                Availability::Up => self
+                    .setbacks
+                    .get(&(partition, peer))
+                    .map_or("its turn has not come, or it is tried again soon", String::as_str),
             }
         };
 
@@ -452,6 +463,12 @@ impl HandoffManager {
         self.order.retain(|other| *other != session);
         let node = self.context.node.clone();
         self.schedule.ended(self.now_ms(), out.partition, out.to, outcome);
+        match outcome {
+            Outcome::Refused(Refusal::Impossible(why)) | Outcome::Cancelled(CancelReason::Failed(why)) => {
+                self.setbacks.insert((out.partition, out.to), why.clone())
+            }
+            _ => self.setbacks.remove(&(out.partition, out.to)),
+        };
 
         if *outcome == Outcome::Completed {
             self.emptied.insert(out.partition);
@@ -510,6 +527,7 @@ impl HandoffManager {
     fn absorb(&mut self, partition: Partition, now_ms: u64, ctx: &mut Context<Self>) {
         let waits = self.absorb_after_ms.get(&partition).is_some_and(|after| *after > now_ms);
         let waits = waits || !self.context.node.spawner.complete();
+        let waits = waits || room::check_room(&self.context.node, Kind::Hinted).is_err();
         if waits || self.absorbing.len() >= ABSORBING_MAX || !self.absorbing.insert(partition) {
             return;
         }

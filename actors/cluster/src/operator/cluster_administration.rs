@@ -4,9 +4,9 @@
 use crate::cluster::administration::{
     Administration, AdministrationRefusal, Answering, AntiEntropyStatus, Availability, Change,
     ClusterSetting, ClusterStatus, HandoffStatus, HintedStatus, MemberStatus, PartitionStatus, PlanStatus,
-    PreflistPlace, PreflistStatus, RingStatus, StagedChange,
+    PreflistPlace, PreflistStatus, RingStatus, SizedPlan, StagedChange,
 };
-use crate::cluster::claimant::{Command, Outcome, administer, change, refuse_if_up};
+use crate::cluster::claimant::{self, Command, Outcome, administer, change, refuse_if_up};
 use crate::cluster::joining::join;
 use crate::cluster::plan_status::staged_changes;
 use crate::cluster::ring_manager::RingManager;
@@ -82,6 +82,10 @@ fn partitions_to_rebuild(
     Ok(requested)
 }
 
+fn plan_of(outcome: Outcome) -> Result<PlanStatus, AdministrationRefusal> {
+    outcome?.ok_or_else(|| AdministrationRefusal::new("unreadable", "the claimant answered without a plan"))
+}
+
 impl ClusterAdministration {
     /// Whether no partition has to move, no node has hinted data, all known partitions have their data, and every
     /// member that answers has seen the same state and announced its features. Until then, requests may be refused or
@@ -140,10 +144,7 @@ impl ClusterAdministration {
     }
 
     fn request_plan(&self, command: Command) -> Answering<PlanStatus> {
-        self.answer(Ok(command), |_, outcome| {
-            let none = || AdministrationRefusal::new("unreadable", "the claimant answered without a plan");
-            outcome?.ok_or_else(none)
-        })
+        self.answer(Ok(command), |_, outcome| plan_of(outcome))
     }
 
     fn partition_status(state: &ClusterState, partition: Partition) -> Option<PartitionStatus> {
@@ -370,6 +371,18 @@ impl Administration for ClusterAdministration {
 
     fn plan(&self) -> Answering<PlanStatus> {
         self.request_plan(Command::Plan)
+    }
+
+    fn sized_plan(&self) -> Answering<SizedPlan> {
+        let this = self.clone();
+        Box::pin(async move {
+            let (outcome, disks) = claimant::plan_with_disks(&this.node, &this.ring_manager).await;
+            Ok(SizedPlan { plan: plan_of(outcome)?, disks })
+        })
+    }
+
+    fn cancel(&self) -> Answering<()> {
+        self.answer(Ok(Command::Cancel), |_, outcome| outcome.map(drop))
     }
 
     fn shown_plan(&self) -> Answering<PlanStatus> {

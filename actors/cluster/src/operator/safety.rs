@@ -1,6 +1,7 @@
 //! Whether a node may stop, and what the cluster has lost. Both come from the present answers of all members.
 
 use crate::cluster::administration::AdministrationRefusal;
+use crate::cluster::capacity;
 use crate::cluster::compatibility::dormant_text;
 use crate::context::cluster_record::{self, Record};
 use crate::context::condition::{self, Condition};
@@ -55,7 +56,11 @@ pub struct Difference {
 impl Safety {
     /// Asks all members.
     pub async fn of(node: &NodeCore) -> Self {
-        let conditions = condition::survey(node).await;
+        let conditions = if node.quorum.n_val > node.copies_written() {
+            condition::survey_with_disks(node).await
+        } else {
+            condition::survey(node).await
+        };
         let state = node.ring.load().state().clone();
         let lost = numbered(all_losses(node, &conditions));
 
@@ -170,6 +175,12 @@ fn raise(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Opti
     // The member that has heard least decides.
     let copies =
         conditions.values().filter_map(|condition| condition.copies).min().unwrap_or(*node.record().copies());
+    let disks = conditions.iter().filter_map(|(member, condition)| Some((*member, condition.disk.as_ref()?)));
+    let lack = capacity::obstacle_to_raise(state, disks, copies.written, wanted);
+    if let Some(lack) = lack.filter(|_| copies.step == Step::Done) {
+        return Some(format!("the number of copies is not raised to {wanted} yet, because {lack}"));
+    }
+
     let copies = if copies.step == Step::Done { copies.next(wanted) } else { copies };
     (copies.step != Step::Done).then(|| {
         format!(
@@ -284,7 +295,11 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
     {
         return false;
     }
-    let conditions = condition::survey(node).await;
+    let conditions = if node.quorum.n_val > node.copies_written() {
+        condition::survey_with_disks(node).await
+    } else {
+        condition::survey(node).await
+    };
     let are_all_behind =
         members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up));
     has_started_with_all.fetch_or(are_all_behind, Ordering::Relaxed);
@@ -294,7 +309,11 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
 /// Serves the lost keys again, with what is left of them. Returns the partitions of each module.
 pub async fn accept_loss(node: &NodeCore) -> Result<BTreeMap<String, Vec<u16>>, AdministrationRefusal> {
     metadata::catch_up(node).await;
-    let conditions = condition::survey(node).await;
+    let conditions = if node.quorum.n_val > node.copies_written() {
+        condition::survey_with_disks(node).await
+    } else {
+        condition::survey(node).await
+    };
     let lost = all_losses(node, &conditions);
     if lost.is_empty() {
         return Ok(BTreeMap::new());

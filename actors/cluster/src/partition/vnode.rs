@@ -380,7 +380,8 @@ impl<V: Vnode> RunningVnode<V> {
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
             return reply.answer(VnodeAnswer::Refused(refusal));
         }
-        if let Some(refusal) = node.without_space(|| !V::IN_MEMORY && task.needs_space()) {
+        if let Some(refusal) = node.without_space(!V::IN_MEMORY && !task.only_reads(), || task.needs_space())
+        {
             node.note_missed(V::SERVICE, self.partition);
             return reply.answer(VnodeAnswer::Refused(refusal));
         }

@@ -13,6 +13,7 @@ pub mod plan;
 pub mod register;
 pub mod replacement;
 pub mod report;
+mod revision;
 pub mod section;
 pub mod staging;
 pub mod state;

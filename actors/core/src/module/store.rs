@@ -85,13 +85,16 @@ pub enum StoreError {
         /// The newest version that this release can read.
         known: u16,
     },
-    /// The operating system reported an error (full disk, I/O error). The engine accepts no further writes: the node
+    /// The operating system reported an error. The engine accepts no further writes: the node
     /// has to stop, and recovers at its next start. Whether the writes of this call are on disk is unknown.
     #[error("{0}")]
     Broken(String),
     /// Another process has the database open. Nothing was changed.
     #[error("{0}")]
     Locked(String),
+    /// The disk has no room for this call. Nothing was changed, and the call can succeed later.
+    #[error("{0}")]
+    Full(String),
 }
 
 impl StoreError {
@@ -344,6 +347,52 @@ pub trait Space: Send + Sync {
     fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64);
     /// Begins to rewrite all files without their deleted data.
     fn compact(&self);
+    /// Which writers have to pause.
+    fn fullness(&self) -> Fullness {
+        if self.is_full() { Fullness::Full } else { Fullness::Roomy }
+    }
+    /// Whether a commit waits for room. The disk does not hang then.
+    fn holds_commits(&self) -> bool {
+        false
+    }
+    /// What each keyspace takes once it is flushed.
+    fn keyspace_bytes(&self) -> Vec<(KeyspaceId, u64)> {
+        Vec::new()
+    }
+    /// Frees so much of the space that the store holds back, for a small write that follows from a delete.
+    fn make_room(&self, _bytes: u64) {}
+}
+
+/// Which writers a disk still has room for.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[non_exhaustive]
+pub enum Fullness {
+    /// All.
+    #[default]
+    Roomy,
+    /// Data that can wait is not added, so that the last room is left to clients.
+    Tight,
+    /// Only the reserve is left: no data is added, but deletes are taken.
+    Full,
+    /// There is no room to record a delete.
+    Exhausted,
+}
+
+impl Fullness {
+    /// What has to stay free before data that can wait is added.
+    pub fn roomy_from_bytes(reserve_bytes: u64, disk_bytes: u64) -> u64 {
+        reserve_bytes + (reserve_bytes / 8).min(disk_bytes / 256)
+    }
+
+    /// The fullness of a disk that can still record deletes.
+    pub fn of(free_bytes: u64, reserve_bytes: u64, disk_bytes: u64) -> Self {
+        match free_bytes {
+            _ if free_bytes < reserve_bytes => Self::Full,
+            _ if free_bytes < Self::roomy_from_bytes(reserve_bytes, disk_bytes) => Self::Tight,
+            _ => Self::Roomy,
+        }
+    }
 }
 
 /// See [`Space::usage`].
@@ -365,6 +414,18 @@ pub struct Usage {
     pub keyspaces_left: u64,
     /// The free space that the last one would have needed to rewrite all keyspaces; 0 if it has done so.
     pub needed_bytes: u64,
+    /// `free_bytes_min`, or more if a flush or a rewrite needs more.
+    pub reserve_bytes: u64,
+    /// What is left of `used_bytes` when the journals are flushed.
+    pub data_bytes: u64,
+}
+
+impl Usage {
+    /// How much more data can be moved to this disk. It is negative if the disk has too much already.
+    pub fn spare_bytes(&self) -> i64 {
+        let free_bytes = self.free_bytes + self.used_bytes.saturating_sub(self.data_bytes);
+        free_bytes as i64 - Fullness::roomy_from_bytes(self.reserve_bytes, self.disk_bytes) as i64
+    }
 }
 
 #[cfg(test)]

@@ -32,7 +32,10 @@ pub(super) fn start(node: &Arc<NodeCore>, services: Services, accepted: BTreeSet
         // A step of the healer can wait for the disk, so it must not be the one that watches.
         spawn(async move {
             while let Some(node) = next_look(&for_watch).await {
-                node.storage.watch_disk();
+                // A commit that waits for room ends as soon as there is some. A restart would not help.
+                if !node.store.space().is_some_and(|space| space.holds_commits()) {
+                    node.storage.watch_disk();
+                }
             }
         });
 

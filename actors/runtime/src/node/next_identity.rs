@@ -19,8 +19,8 @@ const SUCCESSOR_FILE: &str = "successor";
 /// It has the id of the removed node, as text.
 const REMOVED_FILE: &str = "was-removed";
 const FILE_VERSION: u16 = 1;
-/// It has a directory for each removed node. That may have the only copy of some writes, so it is never deleted.
-const KEPT_DIRECTORY: &str = "removed";
+/// It has a directory for each removed node. That may have the only copy of some writes; see [`super::set_aside`].
+pub(super) const KEPT_DIRECTORY: &str = "removed";
 
 /// The files of the cluster of one node that each new node begins as.
 const OF_FIRST_CLUSTER: [&str; 4] = ["ring", "ring.previous", "metadata", "metadata.previous"];

@@ -1,6 +1,8 @@
 //! `start --salvage`: a new, single node that serves what can be read in the `store.damaged` of another data
-//! directory. The usual commands then export or back up that data. The other directory is only read.
+//! directory, or in the store that a removed node has left. The usual commands then export or back up that data. The
+//! data in the other directory is not changed.
 
+use super::next_identity::KEPT_DIRECTORY;
 use crate::node::{DataLocation, NodeOptions};
 use ringwork_cluster::cluster::{metadata_manager, ring_manager};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -8,6 +10,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::store::{KeyspaceId, Store};
 use ringwork_platform::files::io_error;
+use ringwork_store::engine::disk::{DiskOptions, DiskStore};
 use ringwork_store::engine::kept;
 use ringwork_store::start_error::StartError;
 use std::fs::{self, File};
@@ -17,10 +20,13 @@ use std::path::{Path, PathBuf};
 pub(super) const FILE: &str = "salvaged";
 /// The namespaces of the metadata without which objects and documents cannot be read begin like this.
 const DEFINITIONS: [&str; 2] = ["kv-", "search-"];
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// What was found in the other directory.
 pub(super) struct Salvage {
     trees: Vec<(KeyspaceId, PathBuf)>,
+    /// The store of a removed node.
+    former: Option<DiskStore>,
     definitions: Metadata,
 }
 
@@ -37,10 +43,16 @@ impl Salvage {
         }
 
         let trees = kept::trees(&source.join("store"));
-        if trees.is_empty() {
+        let parent = source.canonicalize().ok().and_then(|path| Some(path.parent()?.file_name()?.to_owned()));
+        let options_of_former = DiskOptions { directory: source.join("store"), cache_bytes: CACHE_BYTES };
+        let former = parent
+            .filter(|parent| parent == KEPT_DIRECTORY)
+            .map(|_| DiskStore::open_damaged(&options_of_former, true, 0, |_| Ok::<(), StartError>(())))
+            .transpose()?;
+        if trees.is_empty() && former.is_none() {
             return Err(refused(
-                "no tables were set aside there; name the data directory that has store.damaged. A single node \
-                 sets them aside at its start with --accept-loss",
+                "no tables were set aside there; name the data directory that has store.damaged, or a directory in \
+                 its 'removed'. A single node sets tables aside at its start with --accept-loss",
             ));
         }
         let state = ring_manager::file::read(&source.join("ring"))?
@@ -52,7 +64,7 @@ impl Salvage {
             .map_err(io_error(target))?;
         options.ring_size = state.size();
         let definitions = metadata.only(|name| DEFINITIONS.iter().any(|prefix| name.starts_with(prefix)));
-        Ok(Self { trees, definitions })
+        Ok(Self { trees, former, definitions })
     }
 
     /// Fills the new node. It then treats the rows as after a loss that an operator has accepted.
@@ -63,7 +75,10 @@ impl Salvage {
         node: NodeId,
         now_ms: u64,
     ) -> Result<(), StartError> {
-        let rows = kept::load(self.trees, store)?;
+        let rows = match &self.former {
+            Some(former) => kept::load_store(former, store)?,
+            None => kept::load(self.trees, store)?,
+        };
         metadata.take_over(&self.definitions, metadata.begin_life(node, HybridTime::at_ms(now_ms)));
         tracing::warn!(
             rows,

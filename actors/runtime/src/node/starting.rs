@@ -151,6 +151,7 @@ impl NodeBuilder {
         if core.automation().is_some() {
             let task = (Arc::downgrade(&core), ring_manager.clone());
             spawner.on_control(move || drop(spawn(automation::run(task.0, task.1))));
+            directory.path.as_deref().inspect(|path| super::set_aside::start(&core, &services.hosted, path));
         }
 
         let integrity = core.store.integrity();

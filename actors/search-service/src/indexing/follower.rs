@@ -12,6 +12,7 @@ use ringwork_cluster::request::feed::{FeedState, item_in};
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::Fullness;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
@@ -52,6 +53,8 @@ const READ_FOR_MAX: Duration = Duration::from_secs(3);
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// An index releases its threads and its memory after this time without changes.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
+/// What a commit of deletes may write.
+const COMMIT_BYTES: u64 = 256 * 1024;
 /// The pause before an index that has failed is built again.
 const BROKEN_FOR: Duration = Duration::from_secs(10);
 
@@ -80,6 +83,8 @@ pub(super) struct Follower<S: Source> {
     compactions: u64,
     /// How often the store had been verified at the last commit. Opening an index counts as the first time.
     scrub_passes: u64,
+    /// Whether missing documents are not read for lack of room.
+    is_paused: bool,
     /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -110,6 +115,7 @@ impl<S: Source> Follower<S> {
             begun,
             compactions: 0,
             scrub_passes: 1,
+            is_paused: false,
             waiting,
         }
     }
@@ -121,10 +127,16 @@ impl<S: Source> Follower<S> {
             (!are_built).then(|| "its search indexes are being built".to_owned())
         });
 
+        let indexes = Arc::downgrade(&self.indexes);
+        self.core.report_index_bytes(move || {
+            let on_disk = indexes.upgrade().filter(|indexes| indexes.directory.is_some());
+            on_disk.map_or(0, |indexes| indexes.all().values().map(|open| open.index.size().1).sum())
+        });
+
         let mut metadata = self.core.metadata.subscribe();
         while !self.core.is_stopping() {
             // Continue immediately if the last round left work.
-            let has_work = !self.changed.is_empty() || !self.reading.is_empty();
+            let has_work = !self.changed.is_empty() || !self.reading.is_empty() && !self.is_paused;
             let rest = if has_work { Duration::ZERO } else { LOOK_EVERY };
             tokio::select! {
                 changed = self.calls.changed_feeds() => {
@@ -233,7 +245,9 @@ impl<S: Source> Follower<S> {
         self.changed.extend(complete.difference(&self.caught_up));
 
         let more = self.take_changes(size).await?;
-        self.read_missing(size).await?;
+        if !self.pauses_for_room() {
+            self.read_missing(size).await?;
+        }
         self.commit()?;
 
         // A vnode that was complete before its changes were taken is now fully indexed.
@@ -243,10 +257,20 @@ impl<S: Source> Follower<S> {
         }
         self.publish(size, &fed);
         self.indexes.epoch.store(epoch, Ordering::Release);
-        if !more && self.reading.is_empty() {
+        if !more && (self.reading.is_empty() || self.is_paused) {
             self.answer_waiting();
         }
         Ok(())
+    }
+
+    /// No index is built on a disk that is nearly full. Other replicas answer for the missing partitions meanwhile.
+    fn pauses_for_room(&mut self) -> bool {
+        let pauses = !self.reading.is_empty() && self.core.disk_fullness() >= Fullness::Full;
+        if pauses && !self.is_paused {
+            tracing::warn!(target: LOG_TARGET, "building the search indexes waits for room on the disk");
+        }
+        self.is_paused = pauses;
+        pauses
     }
 
     /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
@@ -489,6 +513,9 @@ impl<S: Source> Follower<S> {
         };
         let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
         for (version, index, notes, is_idle) in all {
+            if index.is_dirty() && self.core.disk_fullness() >= Fullness::Full {
+                self.core.store.space().inspect(|space| space.make_room(COMMIT_BYTES));
+            }
             let checked = if verifies { index.verify() } else { index.check() };
             let committed = checked.and_then(|()| index.commit(&notes));
             let committed = committed.and_then(|()| if compacts { index.compact() } else { Ok(()) });

@@ -121,6 +121,7 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
         .service(only_post("/admin/cluster/plan", web::post().to(plan)))
         .service(only_post("/admin/cluster/commit", web::post().to(commit)))
         .service(only_post("/admin/cluster/clear", web::post().to(clear)))
+        .service(only_post("/admin/cluster/cancel", web::post().to(cancel)))
         .service(only_get("/admin/repair", web::get().to(repair)))
         .configure(handoff::routes)
         .configure(revocation::routes)
@@ -275,7 +276,7 @@ async fn plan(state: web::Data<AppState>, request: HttpRequest, payload: Payload
     if let Err(problem) = nothing(&state, &request, payload).await {
         return problem.response();
     }
-    answer(state.administration.plan().await.map_err(refused))
+    answer(state.administration.sized_plan().await.map_err(refused))
 }
 
 async fn commit(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
@@ -291,6 +292,14 @@ async fn clear(state: web::Data<AppState>, request: HttpRequest, payload: Payloa
     }
     let cleared = state.administration.clear().await.map_err(refused);
     answer(cleared.map(|()| Staged { staged: Vec::new() }))
+}
+
+async fn cancel(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    if let Err(problem) = nothing(&state, &request, payload).await {
+        return problem.response();
+    }
+    let cancelled = state.administration.cancel().await.map_err(refused);
+    answer(cancelled.map(|()| state.administration.cluster_status()))
 }
 
 async fn staged(state: &AppState, change: Result<Change, Problem>) -> HttpResponse {

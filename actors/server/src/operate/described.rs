@@ -7,6 +7,7 @@ use super::{activity, compact, health, history, outbox, overview, programs, quar
 use ringwork_cluster::backup::PAGE_BYTES_MAX;
 use ringwork_cluster::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
+    SizedPlan,
 };
 use ringwork_cluster::operator::safety::Safety;
 use ringwork_cluster::outbox::failing::FailingJobs;
@@ -97,10 +98,11 @@ fn membership(api: &mut Api) {
     let down = api.route("POST /admin/cluster/down", "Stops waiting for a member");
     down.takes::<admin::DownBody>().answers::<admin::MarkedDown>(200);
 
-    api.route("POST /admin/cluster/plan", "Plans the staged changes").answers::<PlanStatus>(200);
+    api.route("POST /admin/cluster/plan", "Plans the staged changes").answers::<SizedPlan>(200);
     api.route("GET /admin/plan", "The last plan").answers::<PlanStatus>(200);
     api.route("POST /admin/cluster/commit", "Commits it").answers::<PlanStatus>(200);
     api.route("POST /admin/cluster/clear", "Drops the staged changes").answers::<Staged>(200);
+    api.route("POST /admin/cluster/cancel", "Calls off a committed change").answers::<ClusterStatus>(200);
 }
 
 fn transfers(api: &mut Api) {

@@ -28,6 +28,12 @@ pub struct DiskState {
     pub kept_for_inspection: u64,
     /// Their size.
     pub kept_bytes: u64,
+    /// The room that the node would lack for its share if another member were removed.
+    pub shortfall_after_loss_bytes: u64,
+    /// A transfer to this node waits for room.
+    pub refuses_transfers: bool,
+    /// The data from before a removal of this node that is not in the cluster, each with what to do.
+    pub set_aside: Vec<String>,
     /// How often all tables have been verified since the start.
     pub(crate) scrub_passes: u64,
 }
@@ -52,6 +58,9 @@ impl DiskState {
             partitions_rebuilding: health.partitions_rebuilding,
             kept_for_inspection: health.scrubbing.kept,
             kept_bytes: health.scrubbing.kept_bytes,
+            shortfall_after_loss_bytes: health.shortfall_after_loss_bytes,
+            refuses_transfers: health.refuses_transfers,
+            set_aside: health.set_aside,
             scrub_passes: health.scrubbing.passes,
         }
     }
@@ -78,6 +87,21 @@ pub(super) fn add_metrics(core: &NodeCore, metrics: &mut Metrics) {
             health.scrubbing.kept,
         ),
         ("store_damage_kept_bytes", "Size of `store.damaged`.", health.scrubbing.kept_bytes),
+        (
+            "disk_shortfall_after_loss_bytes",
+            "Room that the node would lack for its share if another member were removed.",
+            health.shortfall_after_loss_bytes,
+        ),
+        (
+            "disk_refuses_transfers",
+            "Whether a transfer to the node waits for room.",
+            health.refuses_transfers.into(),
+        ),
+        (
+            "stores_set_aside",
+            "Stores from before a removal of the node whose data is not in the cluster.",
+            health.set_aside.len() as u64,
+        ),
     ] {
         metrics.gauge(name, help).set(value);
     }

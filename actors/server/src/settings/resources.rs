@@ -36,7 +36,7 @@ section! {
     /// Disk space.
     DiskSettings at "store" {
         /// With less free space on its disk, the node takes only reads and deletes. On a small disk, the default
-        /// is an eighth of it. 0 lets the disk fill up, which stops the node.
+        /// is an eighth of it. The node keeps more if it needs that to flush its buffers or to rewrite a partition.
         free_bytes_min: Size = Size::from_bytes(512 * MIB), Kind::Size { min: Size::from_bytes(0), max: BYTES_MAX };
     }
 }

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// The size at which tables are split. In the engine, the first level below flushed tables holds as many of these as
 /// flushed tables are merged at once, and each further level ten times as many. Its default, 64 MiB and four, is made
@@ -85,6 +85,8 @@ pub(super) struct DiskTree {
     /// The removed rows that scans have walked since the last rewrite.
     pub(super) skipped_rows: AtomicU64,
     is_removed: AtomicBool,
+    /// Shared by those who write tables.
+    writing: RwLock<()>,
     /// Another process must not open the store while this can still remove files.
     _lock: Arc<File>,
 }
@@ -92,6 +94,34 @@ pub(super) struct DiskTree {
 impl DiskTree {
     pub(super) fn path(&self) -> &Path {
         &self.tree.tree_config().path
+    }
+
+    /// Runs a step that writes tables. If the disk fills up meanwhile, the unfinished tables are removed.
+    pub(super) fn writing(&self, step: impl FnOnce() -> lsm_tree::Result<()>) -> lsm_tree::Result<()> {
+        let shared = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+        let (version, first_table) = (self.tree.current_version().id(), self.tree.next_table_id());
+        let written = step();
+        drop(shared);
+        if !written.as_ref().is_err_and(is_disk_full) {
+            return written;
+        }
+
+        // The engine reports the failure also if only the sync of its next list has failed.
+        let _alone = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        let current = self.tree.current_version().id();
+        if verify::Layout::of_damaged(self.path()).is_none_or(|layout| layout.version != current) {
+            return Err(
+                std::io::Error::other("the disk filled up while the list of tables was replaced").into()
+            );
+        }
+
+        // Otherwise another step has added tables that may still be read. The next start removes ours then.
+        if current == version {
+            for number in first_table..self.tree.next_table_id() {
+                let _ = fs::remove_file(self.path().join(format!("tables/{number}")));
+            }
+        }
+        written
     }
 
     /// Does one merge, if one is due.
@@ -137,6 +167,10 @@ impl Drop for DiskTree {
             tracing::warn!(path = %self.path().display(), %error, "cannot remove the files of a keyspace");
         }
     }
+}
+
+pub(super) fn is_disk_full(error: &lsm_tree::Error) -> bool {
+    matches!(error, lsm_tree::Error::Io(error) if ringwork_platform::files::is_disk_full(error))
 }
 
 /// A number between the limits, which depends on the name only.
@@ -196,10 +230,19 @@ impl Catalog {
     }
 
     pub(super) fn create(&self, number: u64, name: &str, salt: Salt) -> lsm_tree::Result<Arc<DiskTree>> {
-        let tree = self.open_or_create(number)?;
-        self.label(number, name, salt)?;
-        File::open(&self.directory)?.sync_all()?;
-        Ok(tree)
+        let create = || {
+            let tree = self.open_or_create(number)?;
+            self.label(number, name, salt)?;
+            File::open(&self.directory)?.sync_all()?;
+            Ok(tree)
+        };
+
+        // The next attempt could not open half a tree.
+        create().inspect_err(|error| {
+            if is_disk_full(error) {
+                let _ = fs::remove_dir_all(self.path(number));
+            }
+        })
     }
 
     fn open_or_create(&self, number: u64) -> lsm_tree::Result<Arc<DiskTree>> {
@@ -220,6 +263,7 @@ impl Catalog {
             tree,
             skipped_rows: AtomicU64::new(0),
             is_removed: AtomicBool::new(false),
+            writing: RwLock::default(),
             _lock: self.lock.clone(),
         }))
     }

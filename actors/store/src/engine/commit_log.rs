@@ -11,7 +11,7 @@ use super::journal::is_zeros;
 use super::verify::is_damage;
 use bytes::Buf;
 use ringwork_core::module::store::StoreError;
-use ringwork_platform::files::NumberFile;
+use ringwork_platform::files::{NumberFile, is_disk_full};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
@@ -53,6 +53,10 @@ impl Record {
         self.0.extend_from_slice(&[0; HEAD_BYTES]);
         self.0.extend_from_slice(&sequence.to_le_bytes());
         self.add_entry(SYNCED, 0, salt, &synced.to_le_bytes());
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.len() as u64
     }
 
     /// Refuses a row that no table could hold.
@@ -119,8 +123,21 @@ impl Journal {
         Ok(Self { number, file: Arc::new(file), bytes })
     }
 
+    /// Takes the blocks for the next records, before another program does.
+    pub(super) fn allocate(&self, bytes: u64) {
+        let _ = rustix::fs::fallocate(&*self.file, rustix::fs::FallocateFlags::KEEP_SIZE, self.bytes, bytes);
+    }
+
     pub(super) fn append(&mut self, record: &mut Record) -> io::Result<()> {
-        self.file.write_all_at(record.finish(), self.bytes)?;
+        let bytes = record.finish();
+        if let Err(error) = self.file.write_all_at(bytes, self.bytes) {
+            // A shorter record may take this place, and a start would take the rest for damage. The zeros end where
+            // the record has ended for lack of blocks.
+            if is_disk_full(&error) {
+                let _ = self.file.write_all_at(&vec![0; bytes.len()], self.bytes);
+            }
+            return Err(error);
+        }
 
         let Record(record) = record;
         self.bytes += record.len() as u64;

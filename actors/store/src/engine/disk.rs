@@ -6,6 +6,7 @@ use super::engine_log;
 use super::format::{self, Format};
 use super::journal::{self, numbered_files};
 use super::recovery::Recovery;
+use super::room::Access;
 use super::scrub::Scrubber;
 use super::upkeep::Upkeep;
 use super::verify::{self, Fault};
@@ -117,6 +118,12 @@ impl DiskStore {
     /// A lost journal must not take the node back to before deletions that the other replicas forget after this time.
     pub fn flush_deletions_within(&self, remembered_for: Duration) {
         self.upkeep.flush_every(remembered_for / 4);
+    }
+
+    /// Keeps a ballast in a directory that is on the store's disk.
+    #[doc(hidden)]
+    pub fn keep_ballast_in(&self, directory: &Path) {
+        self.writer.room.keep_ballast_in(directory);
     }
 
     #[cfg(test)]
@@ -306,7 +313,8 @@ pub(crate) fn way_out(directory: &Path) -> String {
 impl Store for DiskStore {
     fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
         let name = keyspace.to_string();
-        let tree = self.writer.keyspace(&name).map_or_else(|| self.writer.create_keyspace(name), Ok)?;
+        let create = || self.writer.waiting_for_room(|| self.writer.create_keyspace(name.clone()));
+        let tree = self.writer.keyspace(&name).map_or_else(create, Ok)?;
         Ok(OpenTree { slot: TreeSlot(tree.slot as u32), tree })
     }
 
@@ -345,7 +353,7 @@ impl Store for DiskStore {
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
         self.writer
             .keyspace(&keyspace.to_string())
-            .map_or(Ok(()), |keyspace| self.writer.drop_keyspace(&keyspace))
+            .map_or(Ok(()), |keyspace| self.writer.waiting_for_room(|| self.writer.drop_keyspace(&keyspace)))
     }
 
     fn prepare_to_close(&self) {
@@ -397,21 +405,21 @@ impl Integrity for DiskStore {
     fn condemn(&self, keyspace: &KeyspaceId, cause: String) -> Result<(), StoreError> {
         let Some(keyspace) = self.writer.keyspace(&keyspace.to_string()) else { return Ok(()) };
         keyspace.health().condemn(cause);
-        self.writer.write_names()?;
+        self.writer.waiting_for_room(|| self.writer.write_names())?;
         self.writer.sync()
     }
 
     fn salvage(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
         let Some(keyspace) = self.writer.keyspace(&keyspace.to_string()) else { return Ok(()) };
 
-        // The new tables exist beside the old ones, and a full disk would stop the node.
+        // The new tables exist beside the old ones.
         let needed_bytes = keyspace.figure(AbstractTree::disk_space);
-        if needed_bytes > self.upkeep.usage().free_bytes {
+        let Some(_grant) = self.writer.room.grant(needed_bytes, Access::BallastToo) else {
             let name = &keyspace.name;
-            return Err(StoreError::Broken(format!(
+            return Err(StoreError::Full(format!(
                 "saving the rows of {name} needs {needed_bytes} free bytes"
             )));
-        }
+        };
 
         // All other flushes would wait behind one of this keyspace that became due during a long salvage.
         if needed_bytes > super::catalog::TABLE_BYTES {

@@ -7,7 +7,7 @@ use super::salvage::all_rows_in;
 use crate::groups::is_of_groups;
 use bytes::Bytes;
 use ringwork_core::ids::Generation;
-use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write};
+use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, StoreError, Visit, Write};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -71,15 +71,18 @@ pub(super) fn count(store: &Path) -> u64 {
 }
 
 pub(super) fn bytes(store: &Path) -> u64 {
-    fn below(directory: &Path) -> u64 {
-        use std::os::unix::fs::MetadataExt;
-        let size = |entry: fs::DirEntry| match entry.metadata() {
-            Ok(found) if found.is_dir() => below(&entry.path()),
-            found => found.map_or(0, |found| found.len().min(found.blocks() * 512)),
-        };
-        entries(directory).map(size).sum()
-    }
-    below(&directory(store))
+    bytes_below(&directory(store))
+}
+
+/// The space that the files in a directory and its subdirectories take.
+#[doc(hidden)]
+pub fn bytes_below(directory: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_below(&entry.path()),
+        found => found.map_or(0, |found| found.len().min(found.blocks() * 512)),
+    };
+    entries(directory).map(size).sum()
 }
 
 /// The trees that were set aside beside `store`, the oldest first, each with the name of its keyspace.
@@ -102,8 +105,28 @@ pub fn trees(store: &Path) -> Vec<(KeyspaceId, PathBuf)> {
 /// Writes all rows that can be read in these trees to a new store, and returns their number. It leaves out what a node
 /// has stored about itself, and the logs of entities.
 pub fn load(trees: Vec<(KeyspaceId, PathBuf)>, into: &dyn Store) -> Result<u64, StoreError> {
+    load_from(trees, into, |folder, visit| {
+        let _ = all_rows_in(&folder).try_for_each(|row| visit(&row.key.user_key, &row.value));
+        Ok(())
+    })
+}
+
+/// The same for all keyspaces of an intact store.
+#[doc(hidden)]
+pub fn load_store(from: &dyn Store, into: &dyn Store) -> Result<u64, StoreError> {
+    let keyspaces = from.keyspaces()?.into_iter().map(|name| (name.clone(), name)).collect();
+    load_from(keyspaces, into, |name, visit| {
+        from.open(&name)?.tree.scan(&KeyRange::all(), Direction::Ascending, visit)
+    })
+}
+
+fn load_from<S>(
+    sources: Vec<(KeyspaceId, S)>,
+    into: &dyn Store,
+    read: impl Fn(S, Visit<'_>) -> Result<(), StoreError>,
+) -> Result<u64, StoreError> {
     let mut rows = 0;
-    for (number, (name, folder)) in (1..).zip(trees) {
+    for (number, (name, source)) in (1..).zip(sources) {
         // The generations of a vnode are merged item by item. In a group, later rows replace earlier ones.
         let generation = Generation(if is_of_groups(&name) { 1 } else { number });
         let is_group = is_of_groups(&name);
@@ -115,17 +138,22 @@ pub fn load(trees: Vec<(KeyspaceId, PathBuf)>, into: &dyn Store) -> Result<u64, 
         let tree = into.open(&KeyspaceId::Vnode { service, partition, generation })?.slot;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        for row in all_rows_in(&folder) {
+        let mut committed = Ok(());
+        read(source, &mut |key, value| {
             rows += 1;
-            batch_bytes += row.key.user_key.len() + row.value.len();
-            let key = Bytes::copy_from_slice(&row.key.user_key);
-            batch.push(Write { tree, key, value: Some(Bytes::copy_from_slice(&row.value)) });
+            batch_bytes += key.len() + value.len();
+            batch.push(Write {
+                tree,
+                key: Bytes::copy_from_slice(key),
+                value: Some(Bytes::copy_from_slice(value)),
+            });
             if batch_bytes >= BATCH_BYTES {
-                into.commit(&mut batch)?;
+                committed = into.commit(&mut batch);
                 batch_bytes = 0;
             }
-        }
-        into.commit(&mut batch)?;
+            if committed.is_ok() { Flow::Continue(()) } else { Flow::Break(()) }
+        })?;
+        committed.and_then(|()| into.commit(&mut batch))?;
     }
     into.sync().map(|()| rows)
 }

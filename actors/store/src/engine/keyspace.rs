@@ -5,13 +5,13 @@
 //! need not keep old rows for them.
 
 use super::buffer::{Buffer, Row};
-use super::catalog::{Catalog, DiskTree, Name, Needed, TABLE_BYTES};
+use super::catalog::{Catalog, DiskTree, Name, Needed, TABLE_BYTES, is_disk_full};
 use super::format::Salt;
-use super::layers::{Layers, Tables, guarded};
+use super::layers::{Layers, Tables, guarded, row_bytes};
 use super::verify::{Fault, Source, TableFile};
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, ValueType};
-use ringwork_core::module::store::{Direction, KeyRange, StoreError, Tree, Visit};
+use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit};
 use ringwork_platform::locks::locked;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -88,6 +88,8 @@ pub(super) struct DiskKeyspace {
     pub(super) removals: AtomicU64,
     /// No other merge can run meanwhile, so none is tried or awaited.
     pub(super) is_rewritten: AtomicBool,
+    /// Its last merge had no room, so no flush waits for one.
+    pub(super) is_merge_postponed: AtomicBool,
     /// Held for a whole flush.
     pub(super) flush_lock: Mutex<()>,
     /// Keeps an older set of tables from replacing a newer one.
@@ -115,9 +117,20 @@ impl DiskKeyspace {
         };
         let state = Mutex::new(State { layers, last_commit: (0, 0), unsorted_searches: 0 });
 
-        let (removals, is_rewritten, flush_lock, tables_lock) = Default::default();
+        let (removals, is_rewritten, is_merge_postponed, flush_lock, tables_lock) = Default::default();
         let number = AtomicU64::new(number);
-        Self { name, number, slot, removals, is_rewritten, flush_lock, tables_lock, signals, state }
+        Self {
+            name,
+            number,
+            slot,
+            removals,
+            is_rewritten,
+            is_merge_postponed,
+            flush_lock,
+            tables_lock,
+            signals,
+            state,
+        }
     }
 
     pub(super) fn tables(&self) -> Arc<Tables> {
@@ -198,6 +211,46 @@ impl DiskKeyspace {
         state.layers.flushing = std::mem::take(&mut state.layers.active);
     }
 
+    /// Undoes [`Self::freeze`]. To be called between two commits.
+    pub(super) fn thaw(&self) {
+        let layers = &mut self.sorted().layers;
+        let newer = std::mem::replace(&mut layers.active, std::mem::take(&mut layers.flushing));
+        let buffer = Arc::make_mut(&mut layers.active);
+        for row in newer.range(&KeyRange::all()) {
+            if buffer.push(row) {
+                buffer.sort(buffer.unsorted_rows());
+            }
+        }
+        buffer.sort(buffer.unsorted_rows());
+        layers.revision += 1;
+    }
+
+    /// The size of the rows that a flush would write. Rows that were replaced in the buffer do not count.
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        let buffer = self.layers().active;
+        buffer.range(&KeyRange::all()).map(|(key, value)| row_bytes(key, value.unwrap_or_default())).sum()
+    }
+
+    /// The size of its tables after a flush and a rewrite. This reads all rows.
+    pub(super) fn live_bytes(&self) -> Result<u64, StoreError> {
+        let layers = self.layers();
+        let mut live_bytes = 0;
+        layers.scan(&KeyRange::all(), Direction::Ascending, &mut |key, value| {
+            live_bytes += row_bytes(key, value);
+            Flow::Continue(())
+        })?;
+
+        // The new tables are compressed as well as the old ones.
+        let (plain_bytes, table_bytes) = (layers.tables.plain_bytes()?, layers.estimate().1);
+        let compressed = u128::from(live_bytes) * u128::from(table_bytes) / u128::from(plain_bytes.max(1));
+        Ok(if plain_bytes == 0 { live_bytes } else { compressed as u64 })
+    }
+
+    /// The last commit that has written to it in this run.
+    pub(super) fn last_commit(&self) -> u64 {
+        locked(&self.state).last_commit.0
+    }
+
     /// Writes the frozen buffer to a table. Its rows get the number of the last commit before it was frozen, so a start
     /// knows which commits the keyspace has.
     pub(super) fn write_table(&self, catalog: &Catalog, salt: Salt, sequence: u64) -> lsm_tree::Result<()> {
@@ -215,7 +268,11 @@ impl DiskKeyspace {
             let kind = if value.is_some() { ValueType::Value } else { ValueType::Tombstone };
             Ok(InternalValue::from_components(key, value.unwrap_or_default(), sequence, kind))
         });
-        tree.add_table(rows)?;
+        tree.writing(|| tree.add_table(rows)).inspect_err(|error| {
+            if is_disk_full(error) && tables.tree.is_none() {
+                tree.remove();
+            }
+        })?;
 
         self.use_current_tables(&tree);
 
@@ -251,7 +308,10 @@ impl DiskKeyspace {
 
         // After a panic the engine may refuse to name its tables.
         let before = tree.tree.current_version();
-        if let Err(error) = guarded(|| step(&tree)) {
+        if let Err(error) = tree.writing(|| guarded(|| step(&tree))) {
+            if is_disk_full(&error) {
+                return Err(error);
+            }
             let mut tables = before.iter_tables().map(TableFile::of);
             let Err(Fault::Damaged(cause)) =
                 tables.try_for_each(|table| table.check(Source::Cache, &mut |_| true))

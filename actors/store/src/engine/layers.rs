@@ -35,6 +35,11 @@ pub(super) fn guarded<T>(read: impl FnOnce() -> lsm_tree::Result<T>) -> lsm_tree
     catch_unwind(AssertUnwindSafe(read)).unwrap_or(Err(lsm_tree::Error::Unrecoverable))
 }
 
+/// About what a row takes in a table without compression.
+pub(super) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + value.len()) as u64 + 16
+}
+
 impl Tables {
     pub(super) fn current(tree: Option<Arc<DiskTree>>, health: Arc<Health>) -> Arc<Self> {
         let levels =
@@ -113,6 +118,14 @@ impl Tables {
             }
         }
         Ok(false)
+    }
+
+    /// The size of all rows without compression, the hidden ones too. This reads them.
+    pub(super) fn plain_bytes(&self) -> Result<u64, StoreError> {
+        let of_table = |table: &Table| -> lsm_tree::Result<u64> {
+            table.scan()?.map(|row| row.map(|row| row_bytes(&row.key.user_key, &row.value))).sum()
+        };
+        guarded(|| self.runs()?.iter().flatten().map(of_table).sum()).map_err(|error| self.error(&error))
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

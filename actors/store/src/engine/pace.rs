@@ -30,8 +30,8 @@ pub(super) struct Pace {
     by_age: BTreeMap<u64, (usize, u64)>,
     buffers_begun: u64,
     full: BTreeSet<usize>,
-    /// The size and the first journal of each buffer that is being flushed.
-    flushing: BTreeMap<usize, (u64, u64)>,
+    /// The size, the first journal and the key in `by_age` of each buffer that is being flushed.
+    flushing: BTreeMap<usize, (u64, u64, u64)>,
     /// With those that are being flushed.
     total_bytes: u64,
     bytes_max: u64,
@@ -102,11 +102,11 @@ impl Pace {
         Some((oldest, PAUSE_MAX.mul_f64(1.0 - haste)))
     }
 
-    /// Returns the size and the first journal of a buffer that has rows. It counts as empty from now on.
-    fn take(&mut self, slot: usize) -> Option<(u64, u64)> {
+    /// Returns the size, the first journal and the age of a buffer that has rows. It counts as empty from now on.
+    fn take(&mut self, slot: usize) -> Option<(u64, u64, u64)> {
         let (bytes, age) = std::mem::take(self.buffers.get_mut(slot)?);
         self.full.remove(&slot);
-        self.by_age.remove(&age).map(|(_, journal)| (bytes, journal))
+        self.by_age.remove(&age).map(|(_, journal)| (bytes, journal, age))
     }
 
     /// Returns false if the buffer is empty.
@@ -115,18 +115,29 @@ impl Pace {
     }
 
     pub(super) fn end_flush(&mut self, slot: usize) {
-        self.total_bytes -= self.flushing.remove(&slot).map_or(0, |(bytes, _)| bytes);
+        self.total_bytes -= self.flushing.remove(&slot).map_or(0, |(bytes, ..)| bytes);
+    }
+
+    /// The rows of a flush are back in the buffer, which is as old as they are.
+    pub(super) fn abort_flush(&mut self, slot: usize) {
+        let Some((bytes, journal, age)) = self.flushing.remove(&slot) else { return };
+        let bytes = bytes + self.take(slot).map_or(0, |(newer_bytes, ..)| newer_bytes);
+        self.buffers[slot] = (bytes, age);
+        self.by_age.insert(age, (slot, journal));
+        if bytes > BUFFER_BYTES_MAX {
+            self.full.insert(slot);
+        }
     }
 
     /// The keyspace was dropped.
     pub(super) fn forget(&mut self, slot: usize) {
-        self.total_bytes -= self.take(slot).map_or(0, |(bytes, _)| bytes);
+        self.total_bytes -= self.take(slot).map_or(0, |(bytes, ..)| bytes);
     }
 
     /// The first journal with a row that is in no table.
     pub(super) fn oldest_needed(&self) -> Option<u64> {
         let waiting = self.by_age.values().next().map(|(_, journal)| *journal);
-        self.flushing.values().map(|(_, journal)| *journal).chain(waiting).min()
+        self.flushing.values().map(|(_, journal, _)| *journal).chain(waiting).min()
     }
 }
 
@@ -168,5 +179,10 @@ mod tests {
 
         pace.end_flush(1);
         assert_eq!((pace.oldest_needed(), pace.total_bytes()), (Some(5), 200));
+
+        assert!(pace.begin_flush(1));
+        add(&mut pace, 1, 100, 6);
+        pace.abort_flush(1);
+        assert_eq!((pace.oldest_needed(), pace.bytes_of(1), pace.is_flushing()), (Some(5), 300, false));
     }
 }

@@ -13,9 +13,11 @@ use super::replay::{self, Expectation};
 use crate::engine::disk::way_out;
 use ringwork_core::ids::Boot;
 use ringwork_core::module::store::StoreError;
+use ringwork_platform::ballast::{self, START_BYTES, Volume};
 use ringwork_platform::files::{FileError, io_error};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -50,8 +52,19 @@ impl JournalRescue {
                 Ok(Some(rescue))
             }
             Err(error) => {
-                if restarted.is_some() && !torn_ends(directory)?.is_empty() {
-                    return Err(error); // never cut a journal without a copy
+                let _ = fs::remove_dir_all(with_suffix(directory, UNFINISHED_SUFFIX));
+                if let Some(boot) = restarted
+                    && !torn_ends(directory)?.is_empty()
+                {
+                    // A journal is never cut without a copy of what it loses.
+                    if !error.is_disk_full() {
+                        return Err(error);
+                    }
+                    let copies = with_suffix(directory, ".rescue");
+                    fs::create_dir_all(&copies).map_err(io_error(&copies))?;
+                    let mut rescue =
+                        Self { store: directory.to_owned(), copies, are_older: false, is_cut: false };
+                    return rescue.cut_torn(boot).map(|()| Some(rescue));
                 }
                 // A full disk must not prevent the start of a node whose journals are intact.
                 tracing::warn!(%error, "cannot copy the journals before opening the store");
@@ -66,8 +79,11 @@ impl JournalRescue {
         let copies = with_suffix(directory, ".rescue");
         let are_older = copies.exists();
         if !are_older {
-            let unfinished = copies.with_extension("rescue-unfinished");
+            let unfinished = with_suffix(directory, UNFINISHED_SUFFIX);
             let _ = fs::remove_dir_all(&unfinished);
+            if !has_room_for(directory, journals(directory).iter().map(|path| allocated_bytes(path)).sum()) {
+                return Err(io_error(&unfinished)(std::io::ErrorKind::StorageFull.into()));
+            }
             fs::create_dir_all(&unfinished).map_err(io_error(&unfinished))?;
             for journal in journals(directory) {
                 if let Some(name) = journal.file_name() {
@@ -100,7 +116,13 @@ impl JournalRescue {
             // The copy must be on disk before the journal is cut.
             let (copy, kept_copy) = (self.copies.join(name), kept.join(name));
             if !copy.exists() {
-                copy_sparse(&journal, &copy)?;
+                // On a full disk only the end is kept, which is what the journal loses.
+                let all_bytes = allocated_bytes(&journal);
+                let from = if has_room_for(&self.store, all_bytes) { 0 } else { bytes };
+                for directory in self.store.ancestors().take(2) {
+                    ballast::make_room(directory, all_bytes.saturating_sub(from) + START_BYTES);
+                }
+                copy_sparse_from(&journal, from, &copy)?;
             }
             if !kept_copy.exists() {
                 fs::create_dir_all(&kept).map_err(io_error(&kept))?;
@@ -180,6 +202,16 @@ impl JournalRescue {
 }
 
 const CUT_SUFFIX: &str = ".cut-";
+const UNFINISHED_SUFFIX: &str = ".rescue-unfinished";
+
+fn allocated_bytes(file: &Path) -> u64 {
+    file.metadata().map_or(0, |file| file.blocks() * 512)
+}
+
+fn has_room_for(store: &Path, bytes: u64) -> bool {
+    let volume = Volume::of(store.parent().unwrap_or(store)).filter(|volume| volume.size_bytes > 0);
+    volume.is_none_or(|volume| volume.free_bytes >= bytes + 2 * CHUNK_BYTES as u64)
+}
 
 pub(super) fn with_suffix(store: &Path, suffix: &str) -> PathBuf {
     let mut name = store.as_os_str().to_owned();
@@ -237,16 +269,21 @@ pub(crate) fn journals(directory: &Path) -> Vec<PathBuf> {
 
 /// Journals are preallocated and contain mostly zeros, which become holes in the copy.
 pub(super) fn copy_sparse(from: &Path, to: &Path) -> Result<(), FileError> {
+    copy_sparse_from(from, 0, to)
+}
+
+fn copy_sparse_from(from: &Path, offset: u64, to: &Path) -> Result<(), FileError> {
     let mut source = commit_log::PastBadPages(File::open(from).map_err(io_error(from))?);
     let mut target = File::create(to).map_err(io_error(to))?;
     let mut buffer = vec![0; CHUNK_BYTES];
-    let mut length: u64 = 0;
+    let mut length = source.seek(SeekFrom::Start(offset)).map_err(io_error(from))?;
     loop {
         let read = source.read(&mut buffer).map_err(io_error(from))?;
         let Some(chunk) = buffer.get(..read).filter(|chunk| !chunk.is_empty()) else { break };
         if !is_zeros(chunk).map_err(io_error(from))? {
+            let end = chunk.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             target.seek(SeekFrom::Start(length)).map_err(io_error(to))?;
-            target.write_all(chunk).map_err(io_error(to))?;
+            target.write_all(&chunk[..end]).map_err(io_error(to))?;
         }
         length += read as u64;
     }

@@ -1,15 +1,17 @@
 //! Gives disk space and memory back while nothing is written. Otherwise only new writes cause flushes and
 //! merges, so deleted data and full buffers would stay for ever. This module decides when a keyspace is flushed or
-//! rewritten for that reason. It also watches how much of the disk is free.
+//! rewritten for that reason. On a disk that is nearly full, it frees whatever it can.
 
+use super::catalog::is_disk_full;
 use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
 use super::layers::guarded;
+use super::room::{Access, with_overhead};
 use super::workers::flush_each;
 use super::writer::Writer;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lsm_tree::AbstractTree;
-use ringwork_core::module::store::{Space, StoreError, Tree, Usage};
+use ringwork_core::module::store::{Fullness, KeyspaceId, Space, StoreError, Tree, Usage};
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Clock;
 use std::collections::BTreeMap;
@@ -17,7 +19,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -31,6 +33,8 @@ const QUIET_COMMITS_MAX: u64 = 20;
 const FLUSHED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// A smaller keyspace is not rewritten by itself.
 const REWRITTEN_BYTES_MIN: u64 = 256 * 1024;
+/// On a disk that is nearly full, a rewrite has to free this much.
+const FREED_BYTES_MIN: u64 = 32 * 1024;
 /// A keyspace is rewritten once one of so many rows is a removal. That bounds the cost for each removal.
 const ROWS_FOR_A_REMOVAL: u64 = 10;
 /// Fewer removals can still hide much data. That is measured once a day, and one of so many bytes is enough.
@@ -61,8 +65,6 @@ struct Shared {
     /// While it is open, no other directory gets its number.
     opened: File,
     usage: Mutex<Usage>,
-    free_bytes_min: AtomicU64,
-    is_full: AtomicBool,
     rounds_between_flushes: AtomicU64,
 }
 
@@ -89,23 +91,14 @@ pub(super) fn hides_enough(keyspace: &DiskKeyspace, now_ms: u64) -> bool {
 
 impl Upkeep {
     pub(super) fn start(writer: Arc<Writer>, directory: &Path) -> std::io::Result<Self> {
-        let (usage, free_bytes_min, is_full) = Default::default();
+        let usage = Mutex::default();
         let opened = File::open(directory)?;
         let (directory, rounds_between_flushes) = (directory.to_owned(), ROUNDS_IN_AN_HOUR.into());
-        let shared = Arc::new(Shared {
-            writer,
-            directory,
-            opened,
-            usage,
-            free_bytes_min,
-            is_full,
-            rounds_between_flushes,
-        });
+        let shared = Arc::new(Shared { writer, directory, opened, usage, rounds_between_flushes });
         shared.measure_store();
-        shared.measure_disk();
 
         let (wake, woken) = bounded(1);
-        let (seqno, removals, number, rewritten_in, flushes_from) = Default::default();
+        let (seqno, removals, number, rewritten_in, examined, flushes_from) = Default::default();
         let seed = Clock::system().wall_ms() ^ u64::from_le_bytes(shared.writer.salt);
         let rounds = Rounds {
             shared: shared.clone(),
@@ -114,6 +107,7 @@ impl Upkeep {
             removals,
             number,
             rewritten_in,
+            examined,
             flushes_from,
             seed,
         };
@@ -129,7 +123,7 @@ impl Upkeep {
 
     /// To be called every second.
     pub(super) fn measure_disk(&self) {
-        self.shared.measure_disk();
+        self.shared.writer.measure_room();
     }
 
     /// Fails the store if its directory is gone. Writes to its open files would go on, and all be lost.
@@ -161,17 +155,40 @@ impl Upkeep {
 
 impl Space for Upkeep {
     fn usage(&self) -> Usage {
-        *locked(&self.shared.usage)
+        let mut usage = *locked(&self.shared.usage);
+        self.shared.writer.room.describe(&mut usage);
+        usage
     }
 
     fn is_full(&self) -> bool {
-        self.shared.is_full.load(Ordering::Relaxed)
+        self.fullness() >= Fullness::Full
+    }
+
+    fn fullness(&self) -> Fullness {
+        self.shared.writer.room.fullness()
+    }
+
+    fn holds_commits(&self) -> bool {
+        self.shared.writer.room.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    fn keyspace_bytes(&self) -> Vec<(KeyspaceId, u64)> {
+        let of = |keyspace: Arc<DiskKeyspace>| {
+            let bytes = keyspace.figure(AbstractTree::disk_space) + keyspace.buffered_bytes();
+            Some((KeyspaceId::parse(&keyspace.name)?, bytes))
+        };
+        self.shared.writer.keyspaces().into_iter().filter_map(of).collect()
+    }
+
+    fn make_room(&self, bytes: u64) {
+        drop(self.shared.writer.room.grant(bytes, Access::BallastToo));
     }
 
     fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64) {
-        self.shared.free_bytes_min.store(free_bytes_min, Ordering::Relaxed);
-        self.shared.writer.state().pace.limit(unflushed_bytes_max);
-        self.shared.measure_disk();
+        // The buffers need room on the disk twice: in the journals, and while they are flushed.
+        let of_disk = Some(self.usage().disk_bytes / 16).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        self.shared.writer.state().pace.limit(unflushed_bytes_max.min(of_disk));
+        self.shared.writer.room.measure(false, |figures| figures.free_bytes_min = free_bytes_min);
     }
 
     fn compact(&self) {
@@ -219,29 +236,24 @@ impl Shared {
         // A journal is created with its full length, and takes only the blocks that are written.
         let journals =
             super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
-        let tables: u64 =
-            self.writer.keyspaces().iter().map(|keyspace| keyspace.figure(AbstractTree::disk_space)).sum();
-        let used_bytes = tables + journals.map(|file| file.blocks() * 512).sum::<u64>();
-        locked(&self.usage).used_bytes = used_bytes;
+        let journal_bytes = journals.map(|file| file.blocks() * 512).sum();
+        let keyspaces = self.writer.keyspaces();
+        let tables =
+            Vec::from_iter(keyspaces.iter().map(|keyspace| keyspace.figure(AbstractTree::disk_space)));
+
+        self.writer.measure_room_and(|figures| {
+            figures.journal_bytes = journal_bytes;
+            figures.table_bytes = tables.iter().sum();
+            figures.largest_keyspace_bytes = tables.iter().copied().max().unwrap_or(0);
+        });
     }
 
-    fn measure_disk(&self) {
-        let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return };
-        let (free_bytes, disk_bytes) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
-        let mut usage = locked(&self.usage);
-        (usage.free_bytes, usage.disk_bytes, usage.free_bytes_min) = (free_bytes, disk_bytes, free_bytes_min);
-
-        let is_full = free_bytes < free_bytes_min;
-        match (self.is_full.swap(is_full, Ordering::Relaxed), is_full) {
-            (false, true) => tracing::error!(
-                free_bytes,
-                free_bytes_min,
-                "the disk is nearly full; this node takes only reads and deletes until there is room"
-            ),
-            (true, false) => tracing::info!(free_bytes, "the disk has room again; this node takes writes"),
-            _ => {}
-        }
+    /// Replaces the journals by tables, which are smaller. Half of that would free nothing, so all of it has to fit.
+    fn free_journals(&self) -> Result<(), StoreError> {
+        let buffers = self.writer.keyspaces().into_iter().map(|keyspace| keyspace.buffered_bytes());
+        let needed_bytes = buffers.filter(|bytes| *bytes > 0).map(with_overhead).sum();
+        let granted = self.writer.room.grant(needed_bytes, Access::BallastToo).is_some();
+        if granted { self.flush_all() } else { Err(self.writer.no_room("flushing")) }
     }
 }
 
@@ -255,6 +267,8 @@ struct Rounds {
     number: u64,
     /// The round in which each keyspace was last rewritten, if that was a short time ago.
     rewritten_in: BTreeMap<usize, u64>,
+    /// While the disk is nearly full: the last commit of each keyspace when its rows were counted, and that round.
+    examined: BTreeMap<usize, (u64, u64)>,
     /// The first round that may flush all keyspaces.
     flushes_from: u64,
     /// Differs between nodes and starts.
@@ -266,10 +280,12 @@ impl Rounds {
         while self.woken.recv_timeout(ROUND_EVERY) != Err(RecvTimeoutError::Disconnected) {
             // Writers get the same errors and report them. On some kinds of damage the engine panics.
             match catch_unwind(AssertUnwindSafe(|| self.round())) {
-                Ok(Ok(())) => {}
+                Ok(Ok(())) | Ok(Err(StoreError::Full(_))) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "cannot free the space of deleted data"),
                 Err(_) => tracing::error!("the engine panicked while freeing the space of deleted data"),
             }
+            self.shared.writer.room.restore_ballast();
+            self.shared.measure_store();
         }
     }
 
@@ -285,8 +301,20 @@ impl Rounds {
         let (asked, done) = locked(&self.shared.usage).compactions;
         let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
 
+        let is_tight = writer.room.fullness() > Fullness::Roomy;
+        if is_tight && self.shared.holds_much() {
+            unless_full(self.shared.free_journals())?;
+        }
+        let postponed =
+            writer.keyspaces().into_iter().filter(|it| it.is_merge_postponed.load(Ordering::Relaxed));
+        postponed.for_each(|keyspace| writer.merge_later(keyspace.slot));
+
         // On a full disk, the small ones make room for the large ones.
-        let mut due = if asked > done { writer.keyspaces() } else { self.due()? };
+        let mut due = match () {
+            () if asked > done => writer.keyspaces(),
+            () if is_tight => self.shrinkable(),
+            () => self.due()?,
+        };
         due.sort_by_cached_key(|keyspace| keyspace.figure(AbstractTree::disk_space));
         let mut needed_bytes = 0;
         for (at, keyspace) in due.iter().enumerate() {
@@ -296,16 +324,7 @@ impl Rounds {
             }
             self.shared.replace_vanished_journal()?;
             self.rewritten_in.insert(keyspace.slot, self.number);
-
-            // The new tables exist beside the old ones for a moment, and a full disk would stop the node.
-            self.shared.measure_disk();
-            let (bytes, free_bytes) =
-                (keyspace.figure(AbstractTree::disk_space), locked(&self.shared.usage).free_bytes);
-            if bytes <= free_bytes {
-                self.rewrite(keyspace)?;
-            } else {
-                needed_bytes = needed_bytes.max(bytes);
-            }
+            needed_bytes = needed_bytes.max(self.rewrite_if_room(keyspace)?);
         }
         if needed_bytes > 0 {
             tracing::warn!(needed_bytes, "the disk has too little room to free the space of deleted data");
@@ -314,6 +333,16 @@ impl Rounds {
             locked(&self.shared.usage).needed_bytes = needed_bytes;
         }
 
+        self.seqno = writer.last_sequence();
+        let flushed = self.flush_now_and_then(is_quiet).and_then(|()| writer.remove_flushed_journals());
+        self.shared.measure_store();
+        let mut usage = locked(&self.shared.usage);
+        (usage.compactions.1, usage.keyspaces_left) = (asked, 0);
+        flushed
+    }
+
+    fn flush_now_and_then(&mut self, is_quiet: bool) -> Result<(), StoreError> {
+        let writer = self.shared.writer.clone();
         let is_time = self.number.is_multiple_of(self.shared.rounds_between_flushes.load(Ordering::Relaxed));
         let is_time = is_time && writer.state().pace.total_bytes() > 0;
         if is_time || is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
@@ -322,14 +351,60 @@ impl Rounds {
             for keyspace in writer.keyspaces().iter().take_while(|_| !self.is_closing()) {
                 writer.flush(keyspace)?;
             }
+            self.seqno = writer.last_sequence();
+        }
+        Ok(())
+    }
+
+    /// The keyspaces whose rewrite would free space. Many deletes only replace a row by a smaller one, so the rows are
+    /// counted. A keyspace is counted again once it has changed: at once if it is quiet, otherwise after a minute.
+    fn shrinkable(&mut self) -> Vec<Arc<DiskKeyspace>> {
+        let mut found = Vec::new();
+        for keyspace in self.shared.writer.keyspaces() {
+            let (last_commit, table_bytes) =
+                (keyspace.last_commit(), keyspace.figure(AbstractTree::disk_space));
+            let is_due = self.examined.get(&keyspace.slot).is_none_or(|(commit, round)| {
+                *commit != last_commit
+                    && (last_commit <= self.seqno || self.number >= round + ROUNDS_AFTER_REWRITE)
+            });
+            if !is_due || table_bytes < FREED_BYTES_MIN || self.is_closing() {
+                continue;
+            }
+
+            self.examined.insert(keyspace.slot, (last_commit, self.number));
+            let freed_bytes_min = FREED_BYTES_MIN.max(table_bytes / BYTES_FOR_A_HIDDEN_ONE);
+            if keyspace.live_bytes().is_ok_and(|live_bytes| live_bytes + freed_bytes_min <= table_bytes) {
+                found.push(keyspace);
+            }
+        }
+        found
+    }
+
+    /// The new tables exist beside the old ones for a moment. Returns the room that this needs, if the disk lacks it.
+    fn rewrite_if_room(&mut self, keyspace: &DiskKeyspace) -> Result<u64, StoreError> {
+        let writer = self.shared.writer.clone();
+        let buffered_bytes = keyspace.buffered_bytes();
+        let table_bytes = keyspace.figure(AbstractTree::disk_space);
+
+        // The flush asks for its own room, so that part of the grant only releases the ballast.
+        let mut new_bytes = table_bytes + buffered_bytes;
+        let mut has_room = writer.room.grant(new_bytes + buffered_bytes, Access::FreeSpace).is_some();
+        if !has_room {
+            new_bytes = keyspace.live_bytes().unwrap_or(new_bytes);
+            let access = if new_bytes < table_bytes { Access::BallastToo } else { Access::FreeSpace };
+            has_room = writer.room.grant(new_bytes + with_overhead(buffered_bytes), access).is_some();
         }
 
-        writer.remove_flushed_journals()?;
-        self.shared.measure_store();
-        self.seqno = writer.last_sequence();
-        let mut usage = locked(&self.shared.usage);
-        (usage.compactions.1, usage.keyspaces_left) = (asked, 0);
-        Ok(())
+        let rewritten =
+            if has_room { self.rewrite(keyspace, new_bytes) } else { Err(writer.no_room("rewriting")) };
+        match rewritten {
+            Err(StoreError::Full(_)) => {
+                // It is tried again after a minute.
+                self.examined.insert(keyspace.slot, (u64::MAX, self.number));
+                Ok(new_bytes.max(1))
+            }
+            other => other.map(|()| 0),
+        }
     }
 
     /// The keyspaces whose rewrite is worth its cost.
@@ -345,11 +420,10 @@ impl Rounds {
         let mut due = Vec::new();
         for keyspace in all {
             let is_quiet = self.removals.get(&keyspace.slot) == before.get(&keyspace.slot);
-            let has_room = !self.shared.is_full.load(Ordering::Relaxed);
-            if is_quiet && has_room && self.has_many_removals(&keyspace) && !self.is_closing() {
+            if is_quiet && self.has_many_removals(&keyspace) && !self.is_closing() {
                 // Most removals may be of rows that never were in a table. The flush drops those.
                 keyspace.removals.store(0, Ordering::Relaxed);
-                self.shared.writer.flush(&keyspace)?;
+                unless_full(self.shared.writer.flush(&keyspace))?;
             }
 
             // Each keyspace of each node has another time of day, so the work is spread.
@@ -373,17 +447,28 @@ impl Rounds {
         is_due(removals, rows, table_bytes + self.shared.writer.state().pace.bytes_of(keyspace.slot))
     }
 
-    fn rewrite(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
+    fn rewrite(&self, keyspace: &DiskKeyspace, new_bytes: u64) -> Result<(), StoreError> {
+        let writer = &self.shared.writer;
         keyspace.removals.store(0, Ordering::Relaxed);
-        self.shared.writer.flush(keyspace)?;
+        writer.flush(keyspace)?;
+        let _grant =
+            writer.room.grant(new_bytes, Access::FreeSpace).ok_or_else(|| writer.no_room("rewriting"))?;
 
         keyspace.is_rewritten.store(true, Ordering::Relaxed);
         let rewritten = keyspace.rewrite();
         keyspace.tree().inspect(|tree| tree.skipped_rows.store(0, Ordering::Relaxed));
         keyspace.is_rewritten.store(false, Ordering::Relaxed);
         self.shared.writer.merge_later(keyspace.slot);
-        rewritten.map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
+        rewritten.map_err(|error| match is_disk_full(&error) {
+            true => writer.no_room("rewriting"),
+            false => store_error(&self.shared.directory, "rewriting tables", &error.into()),
+        })
     }
+}
+
+/// For work that a later round does if there is no room now.
+fn unless_full(done: Result<(), StoreError>) -> Result<(), StoreError> {
+    done.or_else(|error| if matches!(error, StoreError::Full(_)) { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]
@@ -392,38 +477,12 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use ringwork_core::ids::{Generation, Partition};
-    use ringwork_core::module::store::{KeyspaceId, Store, Write};
+    use ringwork_core::module::store::{Store, Write};
 
     #[test]
     fn few_removals_cause_no_rewrite() {
         assert!(is_due(100, 1000, 1 << 20) && !is_due(99, 1000, 1 << 20));
         assert!(!is_due(100, 100, 1000), "too small");
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn a_full_disk_reports_the_room_it_needs() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
-        let store = DiskStore::open(&options, false).unwrap();
-        let opened = store.open(&KeyspaceId::Node).unwrap();
-        store
-            .commit(&mut vec![Write { tree: opened.slot, key: "key".into(), value: Some("value".into()) }])
-            .unwrap();
-        store.flush(&KeyspaceId::Node);
-
-        // That file system never has free space.
-        for (disk, needed_bytes) in [(Path::new("/proc"), opened.tree.estimate().1), (directory.path(), 0)] {
-            let upkeep = Upkeep::start(store.writer().clone(), disk).unwrap();
-            upkeep.compact();
-
-            let (_sender, never) = bounded::<()>(0);
-            let is_done = |_| {
-                never.recv_timeout(Duration::from_millis(5)).is_err() && upkeep.usage().compactions == (1, 1)
-            };
-            assert!((0..20_000).any(is_done));
-            assert_eq!(upkeep.usage().needed_bytes, needed_bytes);
-        }
     }
 
     fn table_bytes(directory: &Path) -> u64 {

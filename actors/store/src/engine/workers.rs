@@ -1,7 +1,9 @@
 //! The threads that flush buffers and merge tables while rows are written. `pace` decides what is flushed, and the
-//! engine what is merged. A failure ends them; the writer keeps it, and reports it to the next commit.
+//! engine what is merged. Without room they try again later. Any other failure ends them; the writer keeps it, and
+//! reports it to the next commit.
 
 use super::keyspace::DiskKeyspace;
+use super::room::Access;
 use super::writer::{State, Writer};
 use lsm_tree::AbstractTree;
 use ringwork_core::module::store::StoreError;
@@ -16,6 +18,9 @@ const FLUSH_THREADS_MAX: usize = 4;
 /// A keyspace gets no further table while this many wait for a merge, because a read looks into each.
 const UNMERGED_TABLES_MAX: usize = 24;
 const MERGE_POLL: Duration = Duration::from_millis(20);
+const ROOM_POLL: Duration = Duration::from_millis(500);
+/// The engine does not say what it will merge. One merge rarely writes more than this.
+const MERGED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The threads end when this is dropped.
 pub(super) struct Workers {
@@ -67,26 +72,43 @@ fn flush(writer: &Writer) -> Result<(), StoreError> {
         let is_journal_full = state.is_journal_full();
         drop(state);
 
-        if is_journal_full {
-            writer.begin_journal()?;
-        }
-        let pause = match due {
-            Some((keyspace, _))
-                if can_merge(&keyspace)
-                    && keyspace.figure(AbstractTree::l0_run_count) >= UNMERGED_TABLES_MAX =>
-            {
-                writer.merge_later(keyspace.slot);
-                writer.check().map(|()| MERGE_POLL)?
-            }
-            Some((keyspace, pause)) => writer.flush(&keyspace).map(|()| pause)?,
-            None => Duration::ZERO,
-        };
-        writer.remove_flushed_journals()?;
+        let flushed = flush_once(writer, is_journal_full, due);
+        let lacks_room = matches!(flushed, Err(StoreError::Full(_)));
+        writer.room.lacks_room_to_flush.store(lacks_room, Ordering::Relaxed);
 
-        if !pause.is_zero() {
+        if lacks_room {
+            writer.progress.notify_all();
+            drop(writer.flush_due.wait_timeout_while(writer.state(), ROOM_POLL, |state| !state.is_closing));
+        } else if let pause = flushed?
+            && !pause.is_zero()
+        {
             drop(writer.flush_due.wait_timeout(writer.state(), pause));
         }
     }
+}
+
+/// Returns the pause before the next flush.
+fn flush_once(
+    writer: &Writer,
+    is_journal_full: bool,
+    due: Option<(Arc<DiskKeyspace>, Duration)>,
+) -> Result<Duration, StoreError> {
+    if is_journal_full {
+        writer.begin_journal()?;
+    }
+    let pause = match due {
+        Some((keyspace, _))
+            if can_merge(&keyspace)
+                && !keyspace.is_merge_postponed.load(Ordering::Relaxed)
+                && keyspace.figure(AbstractTree::l0_run_count) >= UNMERGED_TABLES_MAX =>
+        {
+            writer.merge_later(keyspace.slot);
+            writer.check().map(|()| MERGE_POLL)?
+        }
+        Some((keyspace, pause)) => writer.flush(&keyspace).map(|()| pause)?,
+        None => Duration::ZERO,
+    };
+    writer.remove_flushed_journals().map(|()| pause)
 }
 
 fn merge(writer: &Writer) -> Result<(), StoreError> {
@@ -100,8 +122,16 @@ fn merge(writer: &Writer) -> Result<(), StoreError> {
         };
         drop(state);
 
+        let bytes = keyspace.figure(AbstractTree::disk_space).min(MERGED_BYTES_MAX);
+        let merged = match writer.room.grant(bytes, Access::FreeSpace) {
+            Some(_grant) => writer.attempt_if_room("merging tables", || keyspace.merge()),
+            None => Err(writer.no_room("merging tables")),
+        };
+        let lacks_room = matches!(merged, Err(StoreError::Full(_)));
+        keyspace.is_merge_postponed.store(lacks_room, Ordering::Relaxed);
+
         // One merge can make the next one due.
-        if writer.attempt("merging tables", || keyspace.merge())? {
+        if !lacks_room && merged? {
             writer.progress.notify_all();
             writer.merge_later(slot);
         }

@@ -6,8 +6,10 @@
 //! - A journal is removed when all its rows, and those of earlier ones, are in tables, and a later one has the names.
 //! - Each sync is recorded, so that a start can tell damage from a power loss.
 //!
-//! After any failure nothing more is written. The next start reads the journals into the buffers again.
+//! A step that finds no room is undone, and tried again later. After any other failure nothing more is written.
+//! The next start reads the journals into the buffers again.
 
+mod full;
 mod names;
 
 use super::catalog::{Catalog, Name};
@@ -16,7 +18,9 @@ use super::disk::store_error;
 use super::format::Salt;
 use super::keyspace::{DiskKeyspace, Signals};
 use super::pace::Pace;
-use ringwork_core::module::store::{StoreError, Write};
+use super::room::{Access, Room};
+use lsm_tree::AbstractTree;
+use ringwork_core::module::store::{Fullness, StoreError, Write};
 use ringwork_platform::files::NumberFile;
 use ringwork_platform::locks::locked;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,12 +34,16 @@ use std::time::Duration;
 
 /// If a flush or a commit waits, and no flush or merge ends for this long, the store is stuck.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+const MEASURED_EVERY_BYTES: u64 = 1024 * 1024;
+/// The engine cannot list more than 255 tables that wait for a merge.
+const UNMERGED_TABLES_LIMIT: usize = 200;
 
 pub(super) struct Writer {
     pub(super) directory: PathBuf,
     pub(super) catalog: Catalog,
     pub(super) salt: Salt,
     pub(super) signals: Arc<Signals>,
+    pub(super) room: Room,
     /// The sequence number of the last commit that is synced.
     synced: AtomicU64,
     /// The same, as far as the file with that number is synced itself.
@@ -68,6 +76,8 @@ pub(super) struct State {
     free_number: u64,
     /// How often [`Writer::check_progress`] has seen a flush since the last one ended.
     flushing_checks: u64,
+    /// What commits have written since the free space was measured.
+    unmeasured_bytes: u64,
     pub(super) pace: Pace,
     /// The slots that have got a table since they were merged.
     pub(super) unmerged: VecDeque<usize>,
@@ -117,6 +127,7 @@ impl Writer {
             unknown,
             free_number,
             flushing_checks: 0,
+            unmeasured_bytes: 0,
             pace,
             flusher_sleeps: false,
             is_closing: false,
@@ -129,6 +140,7 @@ impl Writer {
             synced: AtomicU64::new(signals.visible.load(Ordering::Relaxed)),
             marked: AtomicU64::new(0),
             signals,
+            room: Room::new(directory),
             state: Mutex::new(state),
             listed,
             oldest_journal: Mutex::new(oldest_journal),
@@ -169,10 +181,29 @@ impl Writer {
         doing: &str,
         step: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, StoreError> {
+        self.run(doing, false, step)
+    }
+
+    /// The same, for a step that leaves nothing behind on a full disk. It returns [`StoreError::Full`] then.
+    pub(super) fn attempt_if_room<T, E: Into<fjall::Error>>(
+        &self,
+        doing: &str,
+        step: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, StoreError> {
+        self.run(doing, true, step)
+    }
+
+    fn run<T, E: Into<fjall::Error>>(
+        &self,
+        doing: &str,
+        can_repeat: bool,
+        step: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, StoreError> {
         self.check()?;
-        let error = match catch_unwind(AssertUnwindSafe(step)) {
+        let error = match catch_unwind(AssertUnwindSafe(|| step().map_err(Into::into))) {
             Ok(Ok(done)) => return Ok(done),
-            Ok(Err(error)) => store_error(&self.directory, doing, &error.into()),
+            Ok(Err(error)) if can_repeat && full::is_disk_full(&error) => return Err(self.no_room(doing)),
+            Ok(Err(error)) => store_error(&self.directory, doing, &error),
             Err(_) => {
                 StoreError::Broken(format!("{doing} in {}: the engine panicked", self.directory.display()))
             }
@@ -200,7 +231,9 @@ impl Writer {
 
     /// Whether a commit may have to wait for the disk.
     pub(super) fn may_block(&self) -> bool {
-        self.is_changing_journal.load(Ordering::Relaxed) || self.state().pace.stalls()
+        self.is_changing_journal.load(Ordering::Relaxed)
+            || self.room.fullness() >= Fullness::Full
+            || self.state().pace.stalls()
     }
 
     /// Waits until the buffers have room.
@@ -208,6 +241,10 @@ impl Writer {
         let mut state = self.state();
         while state.pace.stalls() {
             self.check()?;
+            // Without room no flush ends. The node refuses all requests that write then, so few commits still come.
+            if self.room.lacks_room_to_flush.load(Ordering::Relaxed) {
+                break;
+            }
             self.flush_due.notify_one();
             let waited;
             (state, waited) =
@@ -222,22 +259,27 @@ impl Writer {
     /// Returns the keyspaces that have rows to sort.
     pub(super) fn commit(&self, writes: &mut Vec<Write>) -> Result<Vec<Arc<DiskKeyspace>>, StoreError> {
         let writes = writes.drain(..);
+        self.waiting_for_room(|| self.commit_if_room(writes.as_slice()))
+    }
+
+    fn commit_if_room(&self, writes: &[Write]) -> Result<Vec<Arc<DiskKeyspace>>, StoreError> {
         let mut state = self.state_with_room()?;
-        let State { journal, record, keyspaces, pace, .. } = &mut *state;
+        let State { journal, record, keyspaces, pace, unmeasured_bytes, .. } = &mut *state;
         let keyspace_of = |write: &Write| keyspaces.get(write.tree.0 as usize)?.as_ref();
 
         // The whole record is encoded first, so a row that is refused leaves journal and buffers unchanged.
         let sequence = self.last_sequence() + 1;
         record.begin(sequence, &self.salt, self.synced.load(Ordering::Relaxed));
-        for write in writes.as_slice() {
+        for write in writes {
             if let Some(keyspace) = keyspace_of(write) {
                 record.add(keyspace.number.load(Ordering::Relaxed), (&write.key, write.value.as_deref()))?;
             }
         }
-        self.attempt("writing", || journal.append(record))?;
+        *unmeasured_bytes += record.bytes();
+        self.append_to(journal, record)?;
 
         let mut unsorted = Vec::new();
-        for write in writes.as_slice() {
+        for write in writes {
             let (Some(keyspace), row) = (keyspace_of(write), (&*write.key, write.value.as_deref())) else {
                 continue;
             };
@@ -249,6 +291,11 @@ impl Writer {
 
         // Only after all rows are in their buffers, so that no reader sees a part of the commit.
         self.signals.visible.store(sequence, Ordering::Release);
+
+        // At full speed, a second between two measurements would overrun a small reserve.
+        if state.unmeasured_bytes >= MEASURED_EVERY_BYTES {
+            self.measure_room_with(&mut state);
+        }
 
         if state.flusher_sleeps && (state.is_journal_full() || state.due_flush().is_some()) {
             state.flusher_sleeps = false;
@@ -275,7 +322,10 @@ impl Writer {
         }
         self.attempt("syncing", || file.sync_data())?;
         // Only after the sync. A start takes a missing commit up to this number for damage.
-        self.attempt("recording a sync", || mark.set(sequence).map_err(std::io::Error::other))?;
+        // A file system that copies on write needs room for it. An earlier number is right too.
+        let mut record =
+            || mark.set(sequence).or_else(|error| if error.is_disk_full() { Ok(()) } else { Err(error) });
+        self.attempt("recording a sync", || record().map_err(std::io::Error::other))?;
         self.synced.store(sequence, Ordering::Relaxed);
         Ok(())
     }
@@ -297,6 +347,16 @@ impl Writer {
 
         // This leaves little to sort while commits wait.
         keyspace.sort();
+        let bytes = self.state().pace.bytes_of(keyspace.slot);
+        if bytes == 0 {
+            return Ok(());
+        }
+        let grant = |bytes| self.room.grant(bytes, Access::FreeSpace);
+        let _grant = grant(bytes)
+            .or_else(|| grant(keyspace.buffered_bytes()))
+            .filter(|_| keyspace.figure(AbstractTree::l0_run_count) < UNMERGED_TABLES_LIMIT)
+            .ok_or_else(|| self.no_room("flushing"))?;
+
         let mut state = self.state();
         if !state.pace.begin_flush(keyspace.slot) {
             return Ok(());
@@ -307,9 +367,15 @@ impl Writer {
 
         // Otherwise a power loss could keep a commit's rows in this table, and lose its rows in other keyspaces.
         self.sync()?;
-        self.attempt("flushing", || keyspace.write_table(&self.catalog, self.salt, sequence))?;
+        let written =
+            self.attempt_if_room("flushing", || keyspace.write_table(&self.catalog, self.salt, sequence));
 
         let mut state = self.state();
+        if matches!(written, Err(StoreError::Full(_))) {
+            keyspace.thaw();
+            state.pace.abort_flush(keyspace.slot);
+        }
+        written?;
         state.pace.end_flush(keyspace.slot);
         state.flushing_checks = 0;
         drop(state);
@@ -360,7 +426,8 @@ impl Writer {
         let _oldest = locked(&self.oldest_journal);
         let number = self.state().journal.number + 1;
         // Creating the file takes two syncs, so it is done while commits go on.
-        let next = self.attempt("beginning a journal", || Journal::open(&self.directory, number, 0))?;
+        let next =
+            self.attempt_if_room("beginning a journal", || Journal::open(&self.directory, number, 0))?;
 
         // The first sync leaves little for the second, for which commits wait.
         self.sync()?;

@@ -3,12 +3,17 @@
 
 use super::violations::{Alike, violations};
 use super::{change_line, explanation};
-use ringwork_cluster::cluster::administration::PlanStatus;
+use ringwork_cluster::cluster::administration::{PlanStatus, PlannedDisk};
+use ringwork_core::internal::capacity::size_text;
 use ringwork_server::command::client::{CliError, write_line};
 use ringwork_server::command::table::{Align, Table, counted, percent};
 use std::io::Write;
 
-pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), CliError> {
+pub(super) fn write(
+    plan: &PlanStatus,
+    disks: &[PlannedDisk],
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
     let mut line = |text: &str| write_line(output, text);
     line(&format!("a commit would begin epoch {} with these changes:", plan.epoch))?;
     for change in &plan.changes {
@@ -16,6 +21,7 @@ pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), Cli
     }
     line("")?;
     write_shares(plan, output)?;
+    write_disks(disks, output)?;
 
     let mut line = |text: &str| write_line(output, text);
     line("")?;
@@ -75,5 +81,26 @@ fn write_shares(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), CliErro
             share(planned.after, after),
         ]);
     }
+    table.write(output)
+}
+
+fn write_disks(disks: &[PlannedDisk], output: &mut dyn Write) -> Result<(), CliError> {
+    if disks.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        ("disk of", Align::Left),
+        ("used now", Align::Right),
+        ("at the peak", Align::Right),
+        ("afterwards", Align::Right),
+        ("limit", Align::Right),
+        ("size", Align::Right),
+    ]);
+    for disk in disks {
+        let sizes = [disk.now_bytes, disk.peak_bytes, disk.after_bytes, disk.limit_bytes, disk.size_bytes];
+        let [now, peak, after, limit, size] = sizes.map(size_text);
+        table.row([disk.node.clone(), now, peak, after, limit, size]);
+    }
+    write_line(output, "")?;
     table.write(output)
 }

@@ -25,7 +25,8 @@ fn duration_of(durations: &[(NodeId, Duration)], node: NodeId) -> Option<Duratio
     durations.iter().find(|(other, _)| *other == node).map(|(_, duration)| *duration)
 }
 
-/// The reason why nothing is done now. It has no figure that changes while the cause lasts, so it is logged once.
+/// The reason why nothing is done now. Either the wait ends by itself, or the text says what ends it. No wait may
+/// depend on a step that it blocks.
 pub(crate) type Wait = String;
 
 fn is_joining(status: Status) -> bool {
@@ -42,6 +43,8 @@ pub(super) struct Situation<'a> {
     pub(super) policy: &'a Policy,
     /// By member, its own included.
     pub(super) observations: &'a BTreeMap<NodeId, Observation>,
+    /// The steps for which the disks have no room, each with the reason.
+    pub(super) unfit: &'a [(Step, Wait)],
 }
 
 impl Situation<'_> {
@@ -113,7 +116,48 @@ impl Situation<'_> {
             return Ok(Some(Step::Forget(joiner)));
         }
 
-        if self.absent().is_empty() { self.resize() } else { self.remove().map(Some) }
+        let next = if self.absent().is_empty() { self.resize() } else { self.remove().map(Some) };
+        next.or_else(|wait| self.relief().map(Some).ok_or(wait))
+    }
+
+    /// The first of these steps for which the disks have room, or the reason against the first one.
+    fn first_that_fits(&self, steps: Vec<Step>) -> Result<Step, Wait> {
+        let objection =
+            |step: &Step| self.unfit.iter().find(|(unfit, _)| unfit == step).map(|(_, why)| why.clone());
+        let first_objection = steps.first().and_then(objection).unwrap_or_default();
+        steps.into_iter().find(|step| objection(step).is_none()).ok_or(first_objection)
+    }
+
+    /// Admits all of these nodes. If the disk of one is too small, that one must not keep the others out.
+    fn admit(&self, joiners: Vec<NodeId>) -> Result<Step, Wait> {
+        let without =
+            |small: &NodeId| Vec::from_iter(joiners.iter().copied().filter(|joiner| joiner != small));
+        let choices = [joiners.clone()].into_iter().chain(joiners.iter().map(without));
+        let choices = choices.chain(joiners.iter().map(|joiner| vec![*joiner]));
+        self.first_that_fits(choices.filter(|choice| !choice.is_empty()).map(Step::Admit).collect())
+    }
+
+    /// Whatever the cluster waits for may itself wait for room, so new nodes are admitted out of turn then.
+    fn relief(&self) -> Option<Step> {
+        let lacks_room = !self.unfit.is_empty() || self.present().iter().any(|member| member.lacks_room);
+        let may_commit =
+            self.state.claimant() == Some(self.me) && !self.state.is_forming(self.policy.expected_nodes);
+        self.admit(self.joiners_up_for(JOINERS_STABLE_FOR)).ok().filter(|_| lacks_room && may_commit)
+    }
+
+    /// What an operator types to give up the absent members.
+    fn commands_to_give_up(&self) -> String {
+        let mut joiners = self.joiners_up_for(Duration::ZERO).into_iter();
+        let absent = self.absent();
+        let marks = absent.iter().filter(|lost| **lost < self.me);
+        let marks = marks.map(|lost| format!("'{PROGRAM} cluster down {}'", self.state.name_of(*lost)));
+        let removals = absent.iter().map(|lost| match (self.state.name_of(*lost), joiners.next()) {
+            (lost, Some(new)) => {
+                format!("'{PROGRAM} cluster force-replace {lost} {}'", self.state.name_of(new))
+            }
+            (lost, None) => format!("'{PROGRAM} cluster force-remove {lost}'"),
+        });
+        format!("{}, then 'plan' and 'commit'", Vec::from_iter(marks.chain(removals)).join(", "))
     }
 
     /// What every action needs: a majority that has the same state, and agrees on which members are down.
@@ -125,13 +169,17 @@ impl Situation<'_> {
         }
 
         if present.len() <= absent.len() && !planted(Mutant::GiveUpLastCopy) {
-            return Err(format!("no majority of the members answers; it lacks {}", self.names(&absent)));
+            return Err(format!(
+                "no majority of the members answers; it lacks {}. Start them; if they are lost, run {}",
+                self.names(&absent),
+                self.commands_to_give_up()
+            ));
         }
 
         if let Some(silent) = absent.iter().find(|member| self.down_everywhere_for(**member).is_none()) {
             let name = self.state.name_of(*silent);
             return Err(format!(
-                "{name} does not answer although it is not down, or lacks cluster.automatic"
+                "{name} does not answer although it is not down, or lacks cluster.automatic; restart it with that setting"
             ));
         }
 
@@ -141,7 +189,10 @@ impl Situation<'_> {
                 && present.iter().any(|observation| duration_of(&observation.down_for, *member).is_some())
         };
         if present.iter().any(|it| it.stamp != stamp) || self.committed().iter().any(is_disputed) {
-            return Err("the members do not agree on the state of the cluster yet".to_owned());
+            return Err(format!(
+                "the members do not agree on the state of the cluster yet; if that lasts, '{PROGRAM} doctor' names the \
+                 members that cannot reach each other"
+            ));
         }
         Ok(())
     }
@@ -156,7 +207,11 @@ impl Situation<'_> {
 
         let groups = present.iter().map(|observation| observation.groups).max().unwrap_or_default();
         if present.iter().map(|observation| observation.groups_working).sum::<usize>() < groups {
-            return Err(format!("some groups of entities have no leader or no majority without {absent}"));
+            return Err(format!(
+                "some groups of entities have no leader or no majority without {absent}; '{PROGRAM} entities status' \
+                 names them. If these members are lost, run {}, and then '{PROGRAM} entities recover'",
+                self.commands_to_give_up()
+            ));
         }
 
         let is_whole = |partition: &Partition| {
@@ -164,26 +219,40 @@ impl Situation<'_> {
             holder.is_some_and(|holder| !holder.missing.contains(partition))
         };
         let size = self.state.size();
-        let is_at_risk = |range: Partition| {
+        let has_no_copy =
+            |range| !replicas_of(size, range, self.policy.fewest_copies).any(|it| is_whole(&it));
+        let lacks_quorum = |range: Partition| {
             let lacking = replicas_of(size, range, self.policy.copies).filter(|replica| !is_whole(replica));
             let lacking = Vec::from_iter(lacking.map(|replica| self.state.holder(replica)));
 
             // A quorum may have acknowledged a write on two nodes that are both gone now.
             let are_several_nodes = lacking.iter().any(|holder| Some(holder) != lacking.first());
             are_several_nodes && 2 * lacking.len() > self.policy.copies
-                || !replicas_of(size, range, self.policy.fewest_copies).any(|replica| is_whole(&replica))
         };
-        if size.partitions().any(is_at_risk) {
-            return Err(format!("the last copies of some data may be on {absent}"));
-        }
-        Ok(())
+
+        let without_copy = size.partitions().filter(|range| has_no_copy(*range)).count();
+        let without_quorum = size.partitions().filter(|range| lacks_quorum(*range)).count();
+        let risk = match (without_copy, without_quorum) {
+            (0, 0) => return Ok(()),
+            (0, ranges) => format!(
+                "{ranges} of {} ranges of keys have lost a majority of their copies. Each still has an intact one, so \
+                 only writes that had not reached it are at risk, usually those of the last moment",
+                size.count()
+            ),
+            (ranges, _) => format!("{ranges} of {} ranges of keys have no other intact copy", size.count()),
+        };
+        Err(format!(
+            "the last copies of some data may be on {absent}: {risk}. Start one of these members; or, to accept the \
+             loss, run {}",
+            self.commands_to_give_up()
+        ))
     }
 
     /// Refuses a change after which the copies would share nodes, or would share locations that they do not share now.
-    fn check_room(&self, going: &[NodeId], coming: Option<NodeId>) -> Result<(), Wait> {
+    fn check_room(&self, going: &[NodeId], coming: &[NodeId]) -> Result<(), Wait> {
         let copies = self.policy.copies;
         let before = self.members(Status::can_own);
-        let after = Vec::from_iter(before.iter().copied().filter(|node| !going.contains(node)).chain(coming));
+        let after = Vec::from_iter(before.iter().filter(|node| !going.contains(node)).chain(coming).copied());
 
         let locations = |nodes: &[NodeId]| {
             let of_node = |node: &NodeId| self.state.member(*node)?.location.value().as_ref();
@@ -213,28 +282,65 @@ impl Situation<'_> {
         let absent = self.absent();
         let names = self.names(&absent);
         let Some(remove_after) = self.policy.remove_after else {
-            return Err(format!("members are down, and cluster.remove_after is not set: {names}"));
+            return Err(format!(
+                "members are down, and cluster.remove_after is not set: {names}. Start them, or run {}",
+                self.commands_to_give_up()
+            ));
         };
 
         // Members with lower ids are marked as down first. One of them may only be restarting, and would act, too.
         let is_overdue = |member: &NodeId| self.down_everywhere_for(*member) >= Some(remove_after);
         let are_lower_ones_overdue = absent.iter().filter(|member| **member < self.me).all(is_overdue);
-        let Some(lost) = absent.iter().copied().find(is_overdue).filter(|_| are_lower_ones_overdue) else {
+        let lost = Vec::from_iter(absent.iter().copied().filter(is_overdue));
+        if lost.is_empty() || !are_lower_ones_overdue {
             return Err(format!("members are down, but not yet for cluster.remove_after: {names}"));
-        };
-
-        // A member that is down fetches nothing, so its own partitions are no reason to wait.
-        let mut fetching = self.state.unrepaired().filter_map(|partition| self.state.holder(partition));
-        if fetching.any(|holder| !absent.contains(&holder)) {
-            return Err("the copies of the last removed member are still being made".to_owned());
         }
         self.check_copies()?;
 
-        let can_be_replaced = self.state.status(lost).is_some_and(Status::can_own);
-        let fits = |joiner: &NodeId| can_be_replaced && self.check_room(&[lost], Some(*joiner)).is_ok();
-        let replacement = self.joiners_up_for(JOINERS_STABLE_FOR).into_iter().find(fits);
-        self.check_room(&[lost], replacement)?;
-        Ok(Step::Remove { lost, replacement })
+        // A partition is rebuilt from its neighbours. If one of those, or the partition itself, is on a member that is
+        // down, the rebuild waits for this removal.
+        let (size, reach) = (self.state.size(), self.policy.copies.min(self.state.size().count()) - 1);
+        let can_be_rebuilt = |partition: Partition| {
+            let first = size.clockwise(partition, size.count() - reach);
+            let mut holders =
+                (0..=2 * reach).filter_map(|step| self.state.holder(size.clockwise(first, step)));
+            holders.all(|holder| !absent.contains(&holder))
+        };
+        if self.state.unrepaired().any(can_be_rebuilt) {
+            return Err(format!(
+                "the copies of the last removed member are still being made; see '{PROGRAM} handoff status'"
+            ));
+        }
+
+        // A joining node whose disk is too small is passed over.
+        let joiners = self.joiners_up_for(JOINERS_STABLE_FOR);
+        let choices =
+            Vec::from_iter((0..=joiners.len()).map(|skipped| self.removal(&lost, &joiners[skipped..])));
+        choices[0].clone()?;
+        self.first_that_fits(choices.into_iter().flatten().collect())
+    }
+
+    /// Removes these members together, so that none of them gets partitions of another.
+    fn removal(&self, lost: &[NodeId], joiners: &[NodeId]) -> Result<Step, Wait> {
+        let location =
+            |node: &NodeId| self.state.member(*node).and_then(|member| member.location.value().clone());
+        let mut free = joiners.to_vec();
+        let mut removals = Vec::from_iter(lost.iter().map(|lost| (*lost, None)));
+
+        // Nodes of the same location are paired first.
+        for needs_same_location in [true, false] {
+            for (lost, replacement) in removals.iter_mut().filter(|(_, replacement)| replacement.is_none()) {
+                let fits = |joiner: &NodeId| {
+                    self.state.status(*lost).is_some_and(Status::can_own)
+                        && (!needs_same_location || location(joiner) == location(lost))
+                        && self.check_room(&[*lost], &[*joiner]).is_ok()
+                };
+                *replacement = free.iter().position(fits).map(|at| free.remove(at));
+            }
+        }
+
+        self.check_room(lost, &Vec::from_iter(removals.iter().filter_map(|(_, replacement)| *replacement)))?;
+        Ok(Step::Remove(removals))
     }
 
     /// The step while all members are up.
@@ -247,7 +353,7 @@ impl Situation<'_> {
             let count = self.committed().len() + joiners.len();
             return match count < expected {
                 true => Err(format!("{count} of the {expected} nodes of cluster.expected_nodes are there")),
-                false => Ok(Some(Step::Admit(joiners))),
+                false => self.first_that_fits(vec![Step::Admit(joiners)]).map(Some),
             };
         }
 
@@ -262,18 +368,22 @@ impl Situation<'_> {
             || !state.waiting_for(state.stamp()).is_empty()
             || !self.members(|status| status != Status::Valid && !is_joining(status)).is_empty();
         if is_moving {
-            return Err("data is still moving, or a member is catching up".to_owned());
+            return Err(format!(
+                "data is still moving, or a member is catching up; see '{PROGRAM} handoff status'"
+            ));
         }
 
         // New nodes come first, because they may be the room that the others need to leave. One that keeps crashing
         // holds them up only for a while.
         let stable = self.joiners_up_for(JOINERS_STABLE_FOR);
         let has_waited = stable == joiners || !self.joiners_up_for(JOINERS_AWAITED_FOR).is_empty();
-        if !stable.is_empty() && has_waited {
-            return Ok(Some(Step::Admit(stable)));
+        let admission = self.admit(stable.clone());
+        if !stable.is_empty() && has_waited && (admission.is_ok() || leavers.is_empty()) {
+            return admission.map(Some);
         }
-        if stable.is_empty() && !leavers.is_empty() {
-            return self.check_room(&leavers, None).map(|()| Some(Step::Leave(leavers)));
+        if admission.is_err() && !leavers.is_empty() {
+            self.check_room(&leavers, &[])?;
+            return self.first_that_fits(vec![Step::Leave(leavers)]).map(Some);
         }
         Err(format!("joining nodes must be up for {} s first", JOINERS_STABLE_FOR.as_secs()))
     }

@@ -36,12 +36,14 @@ impl RingManager {
             let placed = claimant::place_anew(&node, &postbox).await;
             match &placed {
                 Ok(()) => {
-                    tracing::warn!("removed members were to get partitions; a new claim has been computed")
+                    tracing::warn!(
+                        "members that are removed or marked down were to get partitions; placed anew"
+                    )
                 }
                 Err(refused) => {
                     tracing::warn!(
                         refused = %refused.detail,
-                        "cannot compute a new claim for partitions of removed members yet"
+                        "cannot compute a new claim for partitions of absent members yet"
                     );
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }

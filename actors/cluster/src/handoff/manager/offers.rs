@@ -52,6 +52,8 @@ pub(super) struct IncomingTransfer {
     pub(super) from: NodeId,
     pub(super) kind: Kind,
     pub(super) generation: GenerationId,
+    /// The size of a partition that is being received. Its room is not offered to another one.
+    pub(super) promised_bytes: u64,
 }
 
 impl HandoffManager {
@@ -185,7 +187,10 @@ impl HandoffManager {
                 self.judge_later(*offered);
             }
             OfferDecision::Accept { record, into, ends_outgoing: false } => {
-                self.accept(*offered, record, into);
+                match self.admit(&offered.offer, into) {
+                    Ok(()) => self.accept(*offered, record, into),
+                    Err(why) => refuse(*offered, Refusal::Impossible(why)),
+                }
             }
         }
     }
@@ -216,10 +221,12 @@ impl HandoffManager {
         let Offered { from, session, offer, connection: (reader, writer), .. } = offered;
         let kind = offer.kind;
         let generation = record.generation;
+        let promised_bytes = if into == MergeTarget::NewInbound { offer.estimate.bytes } else { 0 };
         let accepted = AcceptedTransfer { session, record, into, partition, estimate: offer.estimate };
         let Some(me) = self.me.clone() else { return };
         let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, reader, writer);
-        self.coming.insert(session, IncomingTransfer { postbox, partition, from, kind, generation });
+        self.coming
+            .insert(session, IncomingTransfer { postbox, partition, from, kind, generation, promised_bytes });
     }
 
     pub(super) fn judge_crossed(&mut self) {

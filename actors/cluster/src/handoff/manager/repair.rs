@@ -136,7 +136,8 @@ impl HandoffManager {
             let Repair { partition, source, .. } = repair;
             let waits = in_doubt.contains(&source)
                 || !node.generations.sealed(source).is_empty()
-                || !may_be_asked(state, &in_doubt, repair);
+                || !may_be_asked(state, &in_doubt, repair)
+                || super::room::check_room(&node, ringwork_core::handoff::Kind::Repair { source }).is_err();
             if waits || !self.merging.insert((partition, source)) {
                 continue;
             }

@@ -75,6 +75,8 @@ pub struct Observation {
     pub groups: usize,
     /// The groups that it leads, and in which it reaches a majority.
     pub groups_working: usize,
+    /// Its disk is nearly full, or it has just refused a transfer for lack of room.
+    pub lacks_room: bool,
 }
 
 /// One change of the membership.
@@ -84,13 +86,8 @@ pub enum Step {
     Admit(Vec<NodeId>),
     /// Members hand over their data and leave.
     Leave(Vec<NodeId>),
-    /// A member that stays down is removed by force.
-    Remove {
-        /// That member.
-        lost: NodeId,
-        /// A joining node that takes its partitions.
-        replacement: Option<NodeId>,
-    },
+    /// Members that stay down are removed by force, each with the joining node that takes its partitions, if any.
+    Remove(Vec<(NodeId, Option<NodeId>)>),
     /// A joining node is removed. This needs no plan.
     Forget(NodeId),
 }
@@ -106,9 +103,13 @@ impl Step {
         match self {
             Self::Admit(joiners) => format!("admitted {}", names(joiners)),
             Self::Leave(leavers) => format!("let {} leave, as cluster.excluded says", names(leavers)),
-            Self::Remove { lost, replacement } => {
-                let how = replacement.map(|new| format!(", and gave its partitions to {}", names(&[new])));
-                format!("removed {}, which stayed down{}", names(&[*lost]), how.unwrap_or_default())
+            Self::Remove(removals) => {
+                let describe = |(lost, replacement): &(NodeId, Option<NodeId>)| {
+                    let how =
+                        replacement.map(|new| format!(", and gave its partitions to {}", names(&[new])));
+                    format!("removed {}, which stayed down{}", names(&[*lost]), how.unwrap_or_default())
+                };
+                Vec::from_iter(removals.iter().map(describe)).join("; ")
             }
             Self::Forget(joiner) => format!("forgot the join of {}", names(&[*joiner])),
         }
@@ -131,14 +132,14 @@ impl ClusterState {
         match step {
             Step::Admit(admitted) => joiners.clone_from(admitted),
             Step::Leave(leavers) => leavers.iter().try_for_each(|leaver| state.stage_leave(*leaver, me))?,
-            Step::Remove { lost, replacement } => {
+            Step::Remove(removals) => {
                 while let Some(claimant) = state.claimant().filter(|claimant| *claimant < me) {
                     state.mark_down(claimant, me)?;
                 }
-                match replacement {
-                    Some(new) => state.stage_force_replace(*lost, *new, me)?,
-                    None => state.stage_force_remove(*lost, me)?,
-                }
+                removals.iter().try_for_each(|(lost, replacement)| match replacement {
+                    Some(new) => state.stage_force_replace(*lost, *new, me),
+                    None => state.stage_force_remove(*lost, me),
+                })?;
             }
             // A commit would end the formation of a new cluster.
             Step::Forget(joiner) => {

@@ -184,7 +184,12 @@ impl ClusterState {
         let growth = if replacements.is_empty() && copies < TARGET_N { first_growth(&request) } else { None };
         let mut placement = growth.map_or_else(|| place(&request), Ok).map_err(refused)?;
 
-        if !replacements.is_empty() {
+        let goes_round = self.go_round_down_members(&mut placement.owners, statuses, copies);
+        if goes_round {
+            placement.violations = check(self.size, &placement.owners, &nodes, target_n, location_n);
+        }
+
+        if !replacements.is_empty() || goes_round {
             // Counted from the current target, not from the target with replacements applied.
             let present: Vec<Option<NodeId>> = before.iter().copied().map(Some).collect();
             placement.moves_bound =

@@ -245,11 +245,12 @@ impl ClusterState {
     /// Whether the claimant must run a new placement by itself, because the target names removed members for
     /// partitions, which would then never have a holder. Two claimants that do not know of each other can cause that.
     /// True only after all members have seen the same state, and not while a change is staged whose commit has the same
-    /// effect. Joins do not count: nodes that wait to join stage them again.
+    /// effect. Joins do not count: nodes that wait to join stage them again. The same holds if a leaving member is to
+    /// give a partition to one that has been marked as down since.
     pub fn wishes_to_removed(&self, me: NodeId) -> bool {
         let lost = |owner: &NodeId| self.status(*owner).is_none_or(|status| status == Status::Removed);
         self.claimant() == Some(me)
-            && self.target.owners().iter().any(lost)
+            && (self.target.owners().iter().any(lost) || self.leave_waits_for_down_member())
             && self.staging.changes.keys().all(|(_, kind)| *kind == ChangeKind::Join)
             && self.is_seen_by_all()
     }

@@ -153,6 +153,15 @@ impl Replicas for Consensus {
         (self.local.total(|it| it.working), groups)
     }
 
+    fn voters(&self, state: &ClusterState) -> Vec<Vec<NodeId>> {
+        if !self.exist() {
+            return Vec::new();
+        }
+        let (layout, locations) =
+            (self.local.caller.likely_layout(), usable_locations(&self.local.node, state));
+        layout.groups().map(|group| layout.intended(state, &locations, group, self.local.copies())).collect()
+    }
+
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
         let copies = self.exist().then(|| self.local.copies())?;
         let (layout, locations) =

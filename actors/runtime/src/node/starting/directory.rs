@@ -20,6 +20,7 @@ use ringwork_core::internal::integrity::Integrity;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{KeyspaceId, Store};
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_platform::ballast::{self, START_BYTES};
 use ringwork_platform::files::NumberFile;
 use ringwork_platform::telemetry::Telemetry;
 use ringwork_platform::time::HybridClock;
@@ -33,7 +34,8 @@ use ringwork_store::unverified::Unverified;
 use ringwork_store::{
     Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
 };
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +63,10 @@ impl DataDirectory {
             DataLocation::Given { directory, .. } => directory.clone(),
             DataLocation::Nowhere => None,
         };
+        if let Some(path) = &path {
+            ballast::make_room(path, START_BYTES);
+            ballast::make_room(&path.join("store"), START_BYTES);
+        }
         let lock = path.as_deref().map(lock).transpose()?;
         path.as_deref().map(damage::replace_dispensable_files).transpose()?;
         path.as_deref().map(directory::check).transpose()?;
@@ -252,6 +258,13 @@ impl DataDirectory {
                     StartError::Store(error) => with_rescue(error, rescue.as_ref()).into(),
                     other => other,
                 })?;
+                // The store may be a mount of its own.
+                let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+                opened.keep_ballast_in(if device(path) == device(&disk.directory) {
+                    path
+                } else {
+                    &disk.directory
+                });
                 forgets_after.inspect(|time| opened.flush_deletions_within(*time));
                 Arc::new(opened)
             }

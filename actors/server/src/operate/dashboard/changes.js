@@ -3,6 +3,7 @@
 /**
  * @typedef {{digest: string, changes: Change[], moved: number, warnings: string[],
  *   shares: {node: string, status: string, before: number, after: number}[],
+ *   disks: {node: string, now_bytes: number, peak_bytes: number, after_bytes: number, limit_bytes: number}[],
  *   moves: {from: string, to: string, partitions: number[]}[]}} Plan
  */
 
@@ -59,6 +60,10 @@ async function makePlan() {
   plan.shares.sort((one, other) => byName(one.node, other.node));
   const shares = plan.shares.map(({ node, status, before, after }) => [named(node), status, String(before), String(after)]);
   const moves = plan.moves.map(({ from, to, partitions }) => [named(from), named(to), String(partitions.length)]);
+  const disks = plan.disks.map((disk) => [
+    named(disk.node),
+    ...[disk.now_bytes, disk.peak_bytes, disk.after_bytes, disk.limit_bytes].map((count) => bytes(count)),
+  ]);
 
   await refresh();
   show(
@@ -66,6 +71,7 @@ async function makePlan() {
     listOfChanges(plan.changes),
     ...plan.warnings.map((warning) => make("p", "warn", warning)),
     table(["Node", "State", "#Partitions now", "#After"], shares),
+    ...(disks.length ? [table(["Disk of", "#Used now", "#At the peak", "#After", "#Limit"], disks)] : []),
     make("h3", "", `${counted(plan.moved, "partition")} will move`),
     ...(moves.length ? [table(["From", "To", "#Partitions"], moves)] : []),
   );

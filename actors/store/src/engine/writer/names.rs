@@ -33,7 +33,7 @@ impl Writer {
         record.begin(sequence, &self.salt, self.synced.load(Relaxed));
         fill(&mut record, state)?;
 
-        self.attempt("writing", || state.journal.append(&mut record))?;
+        self.append_to(&mut state.journal, &mut record)?;
         self.signals.visible.store(sequence, Release);
         Ok(())
     }

@@ -16,6 +16,7 @@ struct Cluster {
     policy: Policy,
     /// The nodes that do not answer, and for how long the others have seen them as down.
     down_for: Vec<(NodeId, Duration)>,
+    unfit: Vec<(Step, Wait)>,
 }
 
 impl Cluster {
@@ -31,6 +32,7 @@ impl Cluster {
                 fewest_copies: 3,
             },
             down_for: Vec::new(),
+            unfit: Vec::new(),
         }
     }
 
@@ -90,8 +92,14 @@ impl Cluster {
     ) -> Result<Option<Step>, Wait> {
         let mut observations = self.observations();
         change(observations.get_mut(&id(of)).unwrap());
-        Situation { me: id(me), state: &self.state, policy: &self.policy, observations: &observations }
-            .decide()
+        Situation {
+            me: id(me),
+            state: &self.state,
+            policy: &self.policy,
+            observations: &observations,
+            unfit: &self.unfit,
+        }
+        .decide()
     }
 
     fn decide(&self, me: u8) -> Result<Option<Step>, Wait> {
@@ -100,7 +108,7 @@ impl Cluster {
 
     fn succession(&self, of: u8) -> Result<(), Wait> {
         let observations = &self.observations();
-        Situation { me: id(1), state: &self.state, policy: &self.policy, observations }
+        Situation { me: id(1), state: &self.state, policy: &self.policy, observations, unfit: &[] }
             .check_succession(id(of))
     }
 
@@ -171,7 +179,46 @@ fn a_replacement_that_dies_before_it_has_its_data_is_removed_too() {
     cluster.down_for = vec![(id(4), HOUR)];
     assert_waits(cluster.decide(1), "still being made");
     cluster.down_for = vec![(id(8), HOUR)];
-    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove { lost: id(8), replacement: None })));
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove(vec![(id(8), None)]))));
+}
+
+#[test]
+fn a_lack_of_room_lets_new_nodes_in_out_of_turn() {
+    let mut cluster = Cluster::of(3);
+    cluster.join(4);
+    cluster.take_next_step(1);
+    cluster.join(5);
+    assert_waits(cluster.decide(1), "still moving");
+    assert_eq!(cluster.decide_with(1, 2, |full| full.lacks_room = true), Ok(Some(Step::Admit(vec![id(5)]))));
+}
+
+#[test]
+fn a_step_that_does_not_fit_gives_way_to_one_that_does() {
+    let mut cluster = Cluster::of(4);
+    cluster.down_for = vec![(id(4), HOUR)];
+    cluster.join(7);
+    cluster.join(10);
+
+    let removal = |new: Option<u8>| Step::Remove(vec![(id(4), new.map(id))]);
+    let admissions = [vec![id(7), id(10)], vec![id(10)], vec![id(7)]].map(Step::Admit);
+    for step in [removal(Some(7)), removal(Some(10)), removal(None)].into_iter().chain(admissions) {
+        assert_eq!(cluster.decide(1), Ok(Some(step.clone())));
+        cluster.unfit.push((step, "no room".to_owned()));
+    }
+    assert_waits(cluster.decide(1), "no room");
+}
+
+#[test]
+fn two_lost_members_are_replaced_together_if_every_quorum_has_survived() {
+    let mut cluster = Cluster::of(5);
+    cluster.down_for = vec![(id(4), HOUR), (id(5), HOUR)];
+    cluster.join(7);
+    cluster.join(8);
+    assert_waits(cluster.decide(1), "ranges of keys have lost a majority");
+    assert_waits(cluster.decide(1), "cluster force-replace n5 n8', then 'plan'");
+
+    cluster.policy.copies = 5;
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove(vec![(id(4), Some(id(7))), (id(5), Some(id(8)))]))));
 }
 
 #[test]
@@ -229,7 +276,7 @@ fn the_only_node_of_a_location_waits_for_a_replacement_there() {
     assert_waits(cluster.decide(1), "too few locations");
 
     cluster.join(9);
-    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove { lost: id(3), replacement: Some(id(9)) })));
+    assert_eq!(cluster.decide(1), Ok(Some(Step::Remove(vec![(id(3), Some(id(9)))]))));
 }
 
 #[test]

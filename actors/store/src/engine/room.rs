@@ -1,0 +1,211 @@
+//! Grants disk space to the store's own writers, and says whether others may add data.
+//!
+//! The reserve is for flushes and merges, which need room before they free any. The ballast lies below the reserve.
+//! Only the journal, and work that frees more than it takes, may use that.
+
+use ringwork_core::module::store::{Fullness, Usage};
+use ringwork_platform::ballast::{self, Volume};
+use ringwork_platform::locks::locked;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock};
+
+/// No flush or merge takes these last bytes, and no delete either. They are for starts and for the node's own records.
+const LAST_BYTES: u64 = 512 * 1024;
+/// A table needs this much besides its rows: its index, the next list of tables, and perhaps a directory.
+const TABLE_OVERHEAD_BYTES: u64 = 16 * 1024;
+const LEVELS: [Fullness; 4] = [Fullness::Roomy, Fullness::Tight, Fullness::Full, Fullness::Exhausted];
+
+/// What a writer may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    FreeSpace,
+    /// It is known to free more than it takes.
+    BallastToo,
+}
+
+pub(super) struct Room {
+    directory: PathBuf,
+    /// The directory of the ballast.
+    ballast: OnceLock<PathBuf>,
+    figures: Mutex<Figures>,
+    fullness: AtomicU8,
+    /// The commits that wait for room.
+    pub(super) waiting: AtomicUsize,
+    /// The last flush in the background was refused.
+    pub(super) lacks_room_to_flush: AtomicBool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Figures {
+    volume: Volume,
+    ballast_bytes: u64,
+    /// What running flushes and merges may still write.
+    granted_bytes: u64,
+    pub(super) free_bytes_min: u64,
+    pub(super) table_bytes: u64,
+    pub(super) largest_keyspace_bytes: u64,
+    pub(super) journal_bytes: u64,
+    pub(super) unflushed_bytes: u64,
+}
+
+impl Figures {
+    /// Whatever the setting is, all buffers can be flushed, and the largest keyspace can be rewritten.
+    fn reserve_bytes(&self) -> u64 {
+        let rewrite_bytes = self.largest_keyspace_bytes.min(self.volume.size_bytes / 8);
+        self.free_bytes_min.max(with_overhead(self.unflushed_bytes.max(rewrite_bytes)))
+    }
+
+    fn fullness(&self, is_stalled: bool) -> Fullness {
+        if is_stalled || self.volume.free_bytes + self.ballast_bytes < LAST_BYTES {
+            return Fullness::Exhausted;
+        }
+        Fullness::of(self.volume.free_bytes, self.reserve_bytes(), self.volume.size_bytes)
+    }
+}
+
+pub(super) fn with_overhead(row_bytes: u64) -> u64 {
+    row_bytes + row_bytes / 16 + TABLE_OVERHEAD_BYTES
+}
+
+/// The space counts as taken until this is dropped.
+pub(super) struct Grant<'a>(&'a Room, u64);
+
+impl Drop for Grant<'_> {
+    fn drop(&mut self) {
+        locked(&self.0.figures).granted_bytes -= self.1;
+    }
+}
+
+impl Room {
+    pub(super) fn new(directory: &Path) -> Self {
+        let (ballast, figures, fullness, waiting, lacks_room_to_flush) = Default::default();
+        Self { directory: directory.to_owned(), ballast, figures, fullness, waiting, lacks_room_to_flush }
+    }
+
+    pub(super) fn keep_ballast_in(&self, directory: &Path) {
+        let _ = self.ballast.set(directory.to_owned());
+        self.measure(false, |_| {});
+        self.restore_ballast();
+    }
+
+    pub(super) fn fullness(&self) -> Fullness {
+        LEVELS[usize::from(self.fullness.load(Relaxed))]
+    }
+
+    pub(super) fn figures(&self) -> Figures {
+        *locked(&self.figures)
+    }
+
+    pub(super) fn describe(&self, usage: &mut Usage) {
+        let figures = self.figures();
+        usage.free_bytes = figures.volume.free_bytes;
+        usage.disk_bytes = figures.volume.size_bytes;
+        usage.free_bytes_min = figures.free_bytes_min;
+        usage.reserve_bytes = figures.reserve_bytes();
+        usage.used_bytes = figures.table_bytes + figures.journal_bytes;
+        usage.data_bytes = figures.table_bytes + figures.unflushed_bytes.min(figures.journal_bytes);
+    }
+
+    /// Asks the system, and takes the figures that `update` sets. `is_stalled` says that the buffers are at their limit.
+    pub(super) fn measure(&self, is_stalled: bool, update: impl FnOnce(&mut Figures)) {
+        let volume = Volume::of(&self.directory);
+        let ballast_bytes = self.ballast.get().map_or(0, |directory| ballast::bytes(directory));
+        let mut figures = locked(&self.figures);
+        update(&mut figures);
+
+        // Some file systems report no size at all.
+        let Some(volume) = volume.filter(|volume| volume.size_bytes > 0) else { return };
+        (figures.volume, figures.ballast_bytes) = (volume, ballast_bytes);
+        let is_stalled =
+            is_stalled && self.lacks_room_to_flush.load(Relaxed) || self.waiting.load(Relaxed) > 0;
+        let now = figures.fullness(is_stalled);
+        let before = LEVELS[usize::from(self.fullness.swap(now as u8, Relaxed))];
+        let (free_bytes, free_bytes_min) = (volume.free_bytes, figures.reserve_bytes());
+        drop(figures);
+
+        match now {
+            _ if now == before => {}
+            Fullness::Exhausted => {
+                tracing::error!(
+                    free_bytes,
+                    "the disk is full; this node takes only reads until there is room"
+                );
+            }
+            Fullness::Full => tracing::error!(
+                free_bytes,
+                free_bytes_min,
+                "the disk is nearly full; this node takes only reads and deletes until there is room"
+            ),
+            _ if before >= Fullness::Full => {
+                tracing::info!(free_bytes, "the disk has room again; this node takes writes");
+            }
+            _ => {}
+        }
+    }
+
+    /// Grants the space for a table with so many bytes of rows.
+    pub(super) fn grant(&self, row_bytes: u64, access: Access) -> Option<Grant<'_>> {
+        let bytes = with_overhead(row_bytes);
+        let volume = Volume::of(&self.directory).filter(|volume| volume.size_bytes > 0);
+        let free_bytes = volume.map_or(u64::MAX / 2, |volume| volume.free_bytes);
+        let ballast = self.ballast.get();
+        let ballast_bytes = ballast.map_or(0, |directory| ballast::bytes(directory));
+
+        let mut figures = locked(&self.figures);
+        let needed_bytes = figures.granted_bytes + bytes;
+        let lacking_bytes = needed_bytes.saturating_sub(free_bytes);
+        if needed_bytes + LAST_BYTES > free_bytes + ballast_bytes
+            || lacking_bytes > 0 && access == Access::FreeSpace
+        {
+            return None;
+        }
+        figures.granted_bytes = needed_bytes;
+        drop(figures);
+
+        if lacking_bytes > 0 {
+            ballast
+                .inspect(|directory| _ = ballast::release(directory, lacking_bytes + TABLE_OVERHEAD_BYTES));
+        }
+        Some(Grant(self, bytes))
+    }
+
+    /// Releases so much of the ballast for the journal. Returns false if there is none.
+    pub(super) fn release_ballast(&self, bytes: u64) -> bool {
+        self.ballast.get().is_some_and(|directory| ballast::release(directory, bytes))
+    }
+
+    /// Free space goes to the ballast first, or another program would take what deletes have freed. While the ballast
+    /// lacks some, a little stays free for the journal.
+    pub(super) fn restore_ballast(&self) {
+        let (Some(directory), Some(volume)) = (self.ballast.get(), Volume::of(&self.directory)) else {
+            return;
+        };
+        let figures = self.figures();
+        let spare_bytes = volume.free_bytes.saturating_sub(figures.granted_bytes + LAST_BYTES);
+        let wanted_bytes = volume.ballast_bytes(with_overhead(figures.largest_keyspace_bytes) + LAST_BYTES);
+        ballast::grow(directory, wanted_bytes.min(ballast::bytes(directory) + spare_bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1024 * 1024;
+
+    #[test]
+    fn the_reserve_covers_the_buffers_and_the_largest_keyspace() {
+        let volume = Volume { free_bytes: 40 * MIB, size_bytes: 800 * MIB };
+        let figures = Figures { volume, free_bytes_min: 10 * MIB, ..Figures::default() };
+        assert_eq!(figures.fullness(false), Fullness::Roomy);
+        assert_eq!(figures.fullness(true), Fullness::Exhausted);
+        assert_eq!(Figures { unflushed_bytes: 40 * MIB, ..figures }.fullness(false), Fullness::Full);
+        assert_eq!(Figures { largest_keyspace_bytes: 40 * MIB, ..figures }.fullness(false), Fullness::Full);
+        assert_eq!(Figures { free_bytes_min: 39 * MIB, ..figures }.fullness(false), Fullness::Tight);
+
+        let filled = Figures { volume: Volume { free_bytes: 0, ..volume }, ..figures };
+        assert_eq!(filled.fullness(false), Fullness::Exhausted);
+        assert_eq!(Figures { ballast_bytes: MIB, ..filled }.fullness(false), Fullness::Full);
+    }
+}

@@ -1,0 +1,80 @@
+//! What commits do when the disk has no room for them.
+
+use super::{State, Writer};
+use crate::engine::commit_log::{Journal, Record};
+use crate::engine::room::Figures;
+use ringwork_core::module::store::StoreError;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The journal takes the ballast in small parts, so that most of it is left for freeing space.
+const JOURNAL_STEP_BYTES: u64 = 64 * 1024;
+const ROOM_POLL: Duration = Duration::from_millis(200);
+
+pub(super) fn is_disk_full(error: &fjall::Error) -> bool {
+    let (fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error))) = error else {
+        return false;
+    };
+    ringwork_platform::files::is_disk_full(error)
+}
+
+impl Writer {
+    pub(in crate::engine) fn no_room(&self, doing: &str) -> StoreError {
+        StoreError::Full(format!("{doing} in {}: no space left on the disk", self.directory.display()))
+    }
+
+    pub(super) fn append_to(&self, journal: &mut Journal, record: &mut Record) -> Result<(), StoreError> {
+        loop {
+            let step_bytes = record.bytes() + JOURNAL_STEP_BYTES;
+            match self.attempt_if_room("writing", || journal.append(record)) {
+                Err(StoreError::Full(_)) if self.room.release_ballast(step_bytes) => {
+                    journal.allocate(step_bytes - JOURNAL_STEP_BYTES / 4);
+                }
+                appended => return appended,
+            }
+        }
+    }
+
+    /// Repeats a step until it finds room. Its writes are accepted already, so they cannot be refused any more. The
+    /// requests behind them have deadlines, and the node takes no further ones.
+    pub(in crate::engine) fn waiting_for_room<T>(
+        &self,
+        mut step: impl FnMut() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut done = step();
+        if !matches!(done, Err(StoreError::Full(_))) {
+            return done;
+        }
+
+        self.room.waiting.fetch_add(1, Relaxed);
+        while matches!(done, Err(StoreError::Full(_))) {
+            self.measure_room();
+            drop(self.progress.wait_timeout(self.state(), ROOM_POLL));
+            done = step();
+        }
+        self.room.waiting.fetch_sub(1, Relaxed);
+        self.measure_room();
+        done
+    }
+
+    pub(in crate::engine) fn measure_room(&self) {
+        self.measure_room_with(&mut self.state());
+    }
+
+    pub(in crate::engine) fn measure_room_and(&self, update: impl FnOnce(&mut Figures)) {
+        let mut state = self.state();
+        state.unmeasured_bytes = 0;
+        self.room.measure(state.pace.stalls(), |figures| {
+            figures.unflushed_bytes = state.pace.total_bytes();
+            update(figures);
+        });
+    }
+
+    pub(super) fn measure_room_with(&self, state: &mut State) {
+        let written_bytes = std::mem::take(&mut state.unmeasured_bytes);
+        self.room.measure(state.pace.stalls(), |figures| {
+            figures.unflushed_bytes = state.pace.total_bytes();
+            figures.journal_bytes += written_bytes;
+        });
+    }
+}

@@ -1,0 +1,327 @@
+#!/usr/bin/env python3
+"""Nodes on volumes that fill up. PROGRAM is the example `bank`, which has chat, kv, search and entities.
+
+grow      Fills three nodes until they refuse writes, kills and restarts all, starts a fourth, and writes again.
+          The automation is on, and no command is typed.
+filled    Another program fills one volume to the last byte. Its node restarts, serves reads, takes deletes, frees
+          their space and leaves.
+estimate  Compares what a plan says about each disk with what a join, a leave and a forced removal then take.
+
+The volumes are tmpfs in a mount namespace of the drill's own. With --ext4 they are images on loop devices, which needs root.
+"""
+
+import argparse
+import collections
+import contextlib
+import itertools
+import os
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from nodes import Answer, Node, Testbed, form, kill_all, require, settle, start_all, wait_until
+
+MIB = 1 << 20
+PATIENCE_SECONDS = 600
+KINDS = ("kv", "chat", "search", "entity")
+WRITERS = 4
+# A plan may be off by a fifth of what moves, and by what nodes write besides.
+TOLERANCE, NOISE_BYTES = 0.2, 2 * MIB
+INSIDE = "RINGWORK_DRILL_HAS_MOUNTS"
+
+
+class Volumes:
+    def __init__(self, testbed: Testbed, size_mib: int, is_ext4: bool) -> None:
+        self.testbed, self.size_mib, self.is_ext4 = testbed, size_mib, is_ext4
+
+    def node(self, name: str, settings: Sequence[str] = (), seed: Node | None = None) -> Node:
+        """A node with a volume of its own."""
+        node = Node(self.testbed, name, ["kv.pb_enabled=false", *settings], seed)
+        volume = self.testbed.directory / f"{name}.volume"
+        volume.mkdir()
+        if self.is_ext4:
+            image = volume.with_suffix(".image")
+            subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(image), f"{self.size_mib}M"], check=True, capture_output=True)
+            subprocess.run(["mount", "-o", "loop", str(image), str(volume)], check=True)
+        else:
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={self.size_mib}m", "none", str(volume)], check=True)
+
+        self.testbed.callback(subprocess.run, ["umount", "--lazy", str(volume)], check=True)
+        node.data = volume / "data"
+        return node
+
+
+def used_bytes(node: Node) -> int:
+    disk = shutil.disk_usage(node.data.parent)
+    return disk.total - disk.free
+
+
+def describe(nodes: Sequence[Node]) -> str:
+    return ", ".join(f"{node.name} {used_bytes(node) / MIB:.0f} MiB" for node in nodes)
+
+
+def fill_to_the_last_byte(node: Node) -> Path:
+    other = node.data.parent / "other"
+    with other.open("ab", buffering=0) as file:
+        for size in (MIB, 1024):
+            with contextlib.suppress(OSError):
+                while True:
+                    file.write(bytes(size))
+    return other
+
+
+class Data:
+    """Records of all four kinds. Objects have most of the bytes."""
+
+    def __init__(self, object_bytes: int) -> None:
+        self.object_bytes = object_bytes
+        self.numbers = itertools.count()
+        self.acknowledged: dict[str, list[int]] = {kind: [] for kind in KINDS}
+
+    def write(self, node: Node, kind: str) -> Answer:
+        number = next(self.numbers)
+        words = " ".join(os.urandom(4).hex() for _ in range(300))
+        if kind == "kv":
+            answer = node.ask("PUT", f"/buckets/b/keys/{number}", os.urandom(self.object_bytes), {"content-type": "a/b"})
+        elif kind == "chat":
+            answer = node.ask("POST", f"/chat/users/u{number}/messages", {"text": words})
+        elif kind == "search":
+            answer = node.ask("POST", "/solr/notes/update", [{"id": f"d{number}", "body_t": words}])
+        else:
+            answer = node.ask("POST", f"/accounts/a{number}/deposit", {"cents": number + 1})
+        if answer.ok:
+            self.acknowledged[kind].append(number)
+        return answer
+
+    def lack(self, node: Node, kind: str, number: int) -> str | None:
+        """What is wrong with the answer for a record."""
+        path, is_right = {
+            "kv": (f"/buckets/b/keys/{number}", lambda answer: len(answer.body) == self.object_bytes),
+            "chat": (f"/chat/users/u{number}/messages", lambda answer: len(answer.json()["messages"]) == 1),
+            "search": (f"/solr/notes/select?q=id:d{number}&fl=id", lambda answer: answer.json()["response"]["numFound"] == 1),
+            "entity": (f"/accounts/a{number}/balance", lambda answer: answer.json() == number + 1),
+        }[kind]
+        check: Callable[[Answer], bool] = is_right
+        answer = node.ask("GET", path)
+        return None if answer.ok and check(answer) else f"{path} at {node.name}: {answer}"
+
+    def write_until(self, nodes: Sequence[Node], is_enough: Callable[[], bool]) -> None:
+        def write(first: int) -> None:
+            for node in itertools.islice(itertools.cycle(nodes), first, None):
+                if is_enough():
+                    return
+                if not all(self.write(node, kind).ok for kind in KINDS):
+                    require(node.runs(), f"{node.name} has ended")
+                    time.sleep(0.2)
+
+        with ThreadPoolExecutor(WRITERS) as pool:
+            list(pool.map(write, range(WRITERS)))
+
+    def check(self, node: Node, every: int = 1) -> None:
+        for kind, numbers in self.acknowledged.items():
+            for number in numbers[::every]:
+                lack = self.lack(node, kind, number)
+                require(not lack, f"{lack}")
+
+    def wait_for_reads(self, nodes: Sequence[Node]) -> None:
+        """Entities elect leaders after a start, and indexes are opened."""
+        def serve() -> bool:
+            samples = [(kind, number) for kind in KINDS for number in self.acknowledged[kind][-3:]]
+            return not any(self.lack(node, *sample) for node in nodes for sample in samples)
+
+        wait_until("all nodes answer reads", serve, 60, 0.5)
+
+    @contextlib.contextmanager
+    def read_throughout(self, nodes: Sequence[Node]) -> Iterator[None]:
+        """Reads the records that exist now, and fails if one read does."""
+        records = list(zip(*([(kind, number) for number in self.acknowledged[kind]] for kind in KINDS), strict=False))
+        failures, counts, is_over = [], collections.Counter[str](), threading.Event()
+
+        def read() -> None:
+            for node, group in zip(itertools.cycle(nodes), itertools.cycle(records)):
+                if is_over.wait(0.05):
+                    return
+                failures.extend(lack for record in group if (lack := self.lack(node, *record)))
+                counts["reads"] += len(group)
+
+        thread = threading.Thread(target=read)
+        thread.start()
+        try:
+            yield
+        finally:
+            is_over.set()
+            thread.join()
+        print(f"  {counts['reads']} reads meanwhile, {len(failures)} failed", flush=True)
+        require(not failures, "\n".join(failures[:5]))
+
+
+def begin(nodes: Sequence[Node], object_bytes: int) -> Data:
+    data = Data(object_bytes)
+    nodes[0].run("search", "index", "create", "notes")
+    for kind in KINDS * 5:
+        wait_until(f"a write of {kind}", lambda kind=kind: data.write(nodes[0], kind).ok, 60, 0.2)  # type: ignore[misc]
+    data.wait_for_reads(nodes)
+    return data
+
+
+def is_full(node: Node) -> bool:
+    return "\nringwork_disk_full 1" in node.must("GET", "/metrics").text
+
+
+def grow(volumes: Volumes) -> None:
+    settings = ["cluster.automatic=true"]
+    nodes = [volumes.node("n1", settings)]
+    nodes += [volumes.node(name, settings, nodes[0]) for name in ("n2", "n3")]
+    nodes[0].settings.append(f"cluster.seeds={nodes[0].cluster}")
+    start_all(nodes)
+    data = begin(nodes, volumes.size_mib * 128)
+
+    # A node takes writes again when it has flushed its journals, so it is filled until that frees nothing.
+    full_since = [time.monotonic()]
+
+    def stay_full() -> bool:
+        if sum(map(is_full, nodes)) < 2:
+            full_since[0] = time.monotonic()
+        return time.monotonic() > full_since[0] + 15
+
+    with data.read_throughout(nodes):
+        data.write_until(nodes, stay_full)
+    require(all(data.write(nodes[0], kind).status == 503 for kind in KINDS), "a full cluster takes a write")
+    print(f"  writes are refused at {describe(nodes)}, with {sum(map(len, data.acknowledged.values()))} records", flush=True)
+
+    kill_all(nodes)
+    start_all(nodes)
+    data.wait_for_reads(nodes)
+
+    with data.read_throughout(nodes):
+        begun = time.monotonic()
+        fourth = volumes.node("n4", settings, nodes[0])
+        fourth.start()
+
+        def has_its_share() -> bool:
+            require(all(node.runs() for node in [*nodes, fourth]), "a node has ended")
+            members = nodes[0].json("/admin/members")
+            return members["settled"] and all(member["partitions"] for member in members["members"])
+
+        wait_until("the fourth node has its share", has_its_share, PATIENCE_SECONDS, 1)
+        wait_until("no node is full", lambda: not any(map(is_full, nodes)), 60, 1)
+        print(f"  settled after {time.monotonic() - begun:.0f} s, at {describe([*nodes, fourth])}", flush=True)
+
+    for node, kind in itertools.product([*nodes, fourth], KINDS * 10):
+        answer = data.write(node, kind)
+        require(answer.ok, f"a write of {kind} at {node.name}: {answer}")
+    data.wait_for_reads([fourth])
+    data.check(fourth)
+
+
+def filled(volumes: Volumes) -> None:
+    nodes = [volumes.node(f"n{number}", ["cluster.ring_size=24"]) for number in range(1, 5)]
+    form(nodes)
+    data, victim = begin(nodes, 64 * 1024), nodes[3]
+    data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 2)
+    victim.run("compact")
+
+    # The disk fills under load, and whatever the node releases is taken again before each start.
+    with ThreadPoolExecutor(1) as pool:
+        filling = pool.submit(fill_to_the_last_byte, victim)
+        data.write_until(nodes[:3], lambda: filling.done() and is_full(victim))
+    for stop in (victim.kill, victim.stop):
+        stop()
+        other = fill_to_the_last_byte(victim)
+        victim.start()
+    data.wait_for_reads([victim])
+    data.check(victim, every=10)
+    require(data.write(victim, "kv").status == 503, "a full node takes a write")
+
+    def store_bytes() -> int:
+        return sum(file.stat().st_size for file in victim.data.glob("store/keyspaces/*/tables/*") if file.exists())
+
+    before_bytes = store_bytes()
+    deleted, data.acknowledged["kv"] = data.acknowledged["kv"][:-50], data.acknowledged["kv"][-50:]
+    for number in deleted:
+        victim.must("DELETE", f"/buckets/b/keys/{number}?w=all")
+    wait_until("the space of deleted objects is freed", lambda: store_bytes() < before_bytes / 2, 120, 1)
+    print(f"  deletes on a full disk have reduced its tables from {before_bytes / MIB:.0f} to {store_bytes() / MIB:.0f} MiB")
+
+    other.unlink()
+    wait_until("the node takes writes again", lambda: all(data.write(victim, kind).ok for kind in KINDS), 60, 0.5)
+    settle(nodes)
+
+    fill_to_the_last_byte(victim)
+    victim.run("cluster", "leave")
+    nodes[0].commit(1)
+    require(victim.process.wait(PATIENCE_SECONDS) == 0, "a full node does not leave")
+    settle(nodes[:3])
+    data.wait_for_reads(nodes[:3])
+    data.check(nodes[0])
+
+
+def estimate(volumes: Volumes) -> None:
+    nodes = [volumes.node(f"n{number}") for number in range(1, 5)]
+    form(nodes)
+    data = begin(nodes, 32 * 1024)
+    data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 6)
+
+    def compare(what: str, staying: Sequence[Node]) -> None:
+        wait_until("the change is staged", lambda: nodes[0].plans(1), 60, 0.2)
+        disks = {disk["node"]: disk for disk in nodes[0].must("POST", "/admin/cluster/plan").json()["disks"]}
+        nodes[0].must("POST", "/admin/cluster/commit")
+        settle(staying)
+
+        def errors() -> list[float]:
+            moves = [(disks[node.name], used_bytes(node)) for node in staying]
+            return [
+                max(abs(disk["after_bytes"] - used) - NOISE_BYTES, 0) / max(abs(used - disk["now_bytes"]), 1)
+                for disk, used in moves
+            ]
+
+        # Journals are removed, and indexes merged, a little later.
+        time.sleep(45)
+        for node in staying:
+            now, planned, used = (size / MIB for size in (disks[node.name]["now_bytes"], disks[node.name]["after_bytes"], used_bytes(node)))
+            print(f"  {what}: {node.name} had {now:.0f} MiB; planned {planned - now:+.1f}, took {used - now:+.1f}", flush=True)
+        require(max(errors()) <= TOLERANCE, f"the plan of {what} is off by {max(errors()):.0%}")
+
+    nodes.append(volumes.node("n5", seed=nodes[0]))
+    nodes[4].start()
+    compare("a join", nodes)
+
+    nodes.pop().run("cluster", "leave")
+    compare("a leave", nodes)
+
+    nodes.pop().kill()
+    nodes[0].attempt("cluster", "down", "n4")
+    wait_until("n4 is down", lambda: nodes[0].attempt("cluster", "force-remove", "n4").returncode == 0, 60, 1)
+    compare("a removal", nodes)
+    data.check(nodes[0], every=10)
+
+
+SCENARIOS = {"grow": (grow, 2048), "filled": (filled, 256), "estimate": (estimate, 1024)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("scenarios", nargs="+", choices=SCENARIOS)
+    parser.add_argument("--ext4", action="store_true", help="use ext4 on loop devices")
+    parser.add_argument("--mib", type=int, help="the size of each volume, instead of the scenario's own")
+    arguments = parser.parse_args()
+
+    if INSIDE not in os.environ:
+        as_root = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
+        os.execvpe("unshare", ["unshare", *as_root, "--mount", sys.executable, *sys.argv], os.environ | {INSIDE: "1"})
+
+    for name in arguments.scenarios:
+        play, size_mib = SCENARIOS[name]
+        print(f"{name}:", flush=True)
+        with Testbed(arguments.program, patience=PATIENCE_SECONDS) as testbed:
+            play(Volumes(testbed, arguments.mib or size_mib, arguments.ext4))
+
+
+if __name__ == "__main__":
+    main()
