@@ -85,7 +85,7 @@ class Data:
 
     def write(self, node: Node, kind: str) -> Answer:
         number = next(self.numbers)
-        words = " ".join(os.urandom(4).hex() for _ in range(300))
+        words = " ".join(os.urandom(4).hex() for _ in range(20))
         if kind == "kv":
             answer = node.ask("PUT", f"/buckets/b/keys/{number}", os.urandom(self.object_bytes), {"content-type": "a/b"})
         elif kind == "chat":
@@ -111,15 +111,18 @@ class Data:
         return None if answer.ok and check(answer) else f"{path} at {node.name}: {answer}"
 
     def write_until(self, nodes: Sequence[Node], is_enough: Callable[[], bool]) -> None:
+        is_over = threading.Event()
+
         def write(first: int) -> None:
             for node in itertools.islice(itertools.cycle(nodes), first, None):
-                if is_enough():
+                if is_over.is_set() or is_enough():
                     return
-                if not all(self.write(node, kind).ok for kind in KINDS):
+                if not all(self.write(node, kind).ok for kind in (*KINDS, "kv", "kv", "kv")):
                     require(node.runs(), f"{node.name} has ended")
                     time.sleep(0.2)
 
-        with ThreadPoolExecutor(WRITERS) as pool:
+        with ThreadPoolExecutor(WRITERS) as pool, contextlib.ExitStack() as stack:
+            stack.callback(is_over.set)
             list(pool.map(write, range(WRITERS)))
 
     def check(self, node: Node, every: int = 1) -> None:
@@ -179,7 +182,7 @@ def grow(volumes: Volumes) -> None:
     nodes += [volumes.node(name, settings, nodes[0]) for name in ("n2", "n3")]
     nodes[0].settings.append(f"cluster.seeds={nodes[0].cluster}")
     start_all(nodes)
-    data = begin(nodes, volumes.size_mib * 128)
+    data = begin(nodes, volumes.size_mib * 256)
 
     # A node takes writes again when it has flushed its journals, so it is filled until that frees nothing.
     full_since = [time.monotonic()]

@@ -253,8 +253,12 @@ impl AntiEntropy {
         for start in starts {
             let (pair, partner) = (start.pair, start.partner);
             let run = exchange(self.service.clone(), start);
-            let ended =
-                run.into_actor(self).map(move |ending, actor, ctx| actor.ended(pair, partner, &ending, ctx));
+            let ended = run.into_actor(self).map(move |(ending, has_fetched_all), actor, ctx| {
+                if has_fetched_all {
+                    actor.schedule.note_fetched_all(pair);
+                }
+                actor.ended(pair, partner, &ending, ctx);
+            });
             ctx.spawn(ended);
         }
     }
@@ -554,8 +558,8 @@ async fn build(service: Arc<dyn Replicas>, partition: Partition, runs: bool) -> 
     Ok(true)
 }
 
-/// Runs one exchange.
-async fn exchange(service: Arc<dyn Replicas>, start: Start) -> Ending {
+/// Runs one exchange. Returns its ending, and [`Exchange::has_fetched_all`].
+async fn exchange(service: Arc<dyn Replicas>, start: Start) -> (Ending, bool) {
     let Start { pair, partner, before } = start;
     let node = service.node().clone();
     let now_ms = || milliseconds(node.clock.moment());
@@ -573,7 +577,7 @@ async fn exchange(service: Arc<dyn Replicas>, start: Start) -> Ending {
         exchange.pace(node.repair.settings().items_per_second);
         for effect in exchange.handle(now_ms(), event) {
             match effect {
-                Effect::End(ending) => return ending,
+                Effect::End(ending) => return (ending, exchange.has_fetched_all()),
                 Effect::WakeAt(at_ms) => wake_at_ms = Some(at_ms),
                 Effect::Ask { side, number, question } => {
                     let service = service.clone();
@@ -596,7 +600,7 @@ async fn exchange(service: Arc<dyn Replicas>, start: Start) -> Ending {
 
         if now_ms().saturating_sub(begun_ms) > milliseconds(EXCHANGE_WITHIN) {
             let why = format!("it has not ended within {} s", EXCHANGE_WITHIN.as_secs());
-            return Ending::GaveUp { side: Side::Mine, why, repaired: exchange.repaired() };
+            return (Ending::GaveUp { side: Side::Mine, why, repaired: exchange.repaired() }, false);
         }
 
         let wait_ms = wake_at_ms.unwrap_or(begun_ms).saturating_sub(now_ms()).max(1);

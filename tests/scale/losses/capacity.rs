@@ -5,7 +5,7 @@
 //! `CAPACITY_SEEDS=1000..1500` chooses other seeds.
 
 use crate::automation::{BEYOND_REMOVAL, MACHINES, Orchestrator, run_with};
-use crate::client::KINDS;
+use crate::client::{KINDS, Kind};
 use ringwork_cluster::cluster::administration::{Administration, AdministrationRefusal, Change};
 use ringwork_cluster::context::automation::{AUTOMATIC, EXCLUDED, NOBODY};
 use ringwork_core::cluster::membership::Status;
@@ -91,18 +91,30 @@ impl Story<'_> {
     }
 
     /// Starts a node on an empty disk. An operator admits it if its disk has room.
-    async fn add_node(&self) -> u16 {
+    async fn add_node(&self, is_paused: bool) -> u16 {
         let machine = self.cluster.spare();
         self.cluster.empty_volume(machine);
         self.cluster.start(machine);
         let has_joined =
             async || self.cluster.state(machine).map(drop).ok_or(format!("n{machine} is outside"));
         self.cluster.history.until(has_joined).await;
+        self.pause_transfers(machine, is_paused);
         if self.has_operator {
             sleep(Duration::from_secs(3)).await;
             assert!(self.commit(None).await, "n{machine} is refused although it has room");
         }
         machine
+    }
+
+    /// Transfers are so quick here that no disk would fill up during one.
+    fn pause_transfers(&self, machine: u16, is_paused: bool) {
+        let operator = self.cluster.fleet().with(machine, Node::administration).unwrap();
+        drop(if is_paused { operator.pause_handoff() } else { operator.resume_handoff() });
+    }
+
+    async fn wait_for_commit(&self, epoch: u64) {
+        let has_begun = async || (self.epoch() > epoch).then_some(()).ok_or("no change begins".to_owned());
+        self.cluster.history.until(has_begun).await;
     }
 
     async fn settle(&self) {
@@ -111,7 +123,7 @@ impl Story<'_> {
 
     async fn grow_to_four(&self) {
         if self.cluster.running().len() < 4 {
-            self.add_node().await;
+            self.add_node(false).await;
             self.settle().await;
         }
     }
@@ -158,12 +170,13 @@ impl Story<'_> {
         sleep(A_WHILE).await;
         assert!(self.epoch() == epoch, "{BEGUN}");
 
-        // The leave begins, and the disks fill up under it.
+        // The leave begins, and some disks fill up under it.
+        self.pause_transfers(leaver, true);
         self.add_room();
         assert!(!self.has_operator || self.commit(leave()).await);
-        let has_begun = async || (self.epoch() > epoch).then_some(()).ok_or("no leave begins".to_owned());
-        self.cluster.history.until(has_begun).await;
-        self.fill(&staying);
+        self.wait_for_commit(epoch).await;
+        self.fill(&staying[self.cluster.history.below(3)..]);
+        self.pause_transfers(leaver, false);
         self.cluster.history.pause_up_to(15_000).await;
 
         let id = self.cluster.id(leaver).unwrap();
@@ -187,15 +200,34 @@ impl Story<'_> {
     /// All disks are full, and one node has missed writes. Only a new node can help.
     async fn growth_of_full_disks(&self) {
         let (full, epoch) = (self.cluster.running(), self.epoch());
+        for machine in self.cluster.any(full.len()) {
+            self.leave_free(&[machine], Some(RESERVE_BYTES - 1));
+            self.cluster.history.pause_up_to(8000).await;
+        }
+
+        // Each node has refused other writes, and after a restart none knows which. Lists need a complete replica.
+        for machine in &full {
+            self.cluster.kill(*machine).await;
+        }
+        full.iter().for_each(|machine| self.cluster.start(*machine));
+        self.cluster.history.until(async || self.cluster.history.list(full[0], Kind::Kv).await).await;
+
         let away = self.cluster.any(1)[0];
         self.cluster.kill(away).await;
+        self.add_room();
         sleep(A_WHILE / 2).await;
         self.leave_free(&full, Some(RESERVE_BYTES / 2));
         self.cluster.start(away);
 
         let before_bytes = |machine: &u16| self.cluster.fleet().disk(*machine).capacity().usage().data_bytes;
         let all_bytes: u64 = full.iter().map(before_bytes).sum();
-        self.add_node().await;
+        let new = self.add_node(true).await;
+        self.wait_for_commit(epoch).await;
+        self.fill(&[new]);
+        self.pause_transfers(new, false);
+        sleep(A_WHILE).await;
+        self.leave_free(&[new], None);
+
         let is_relieved = async || {
             let has_shrunk =
                 self.epoch() > epoch && full.iter().map(before_bytes).sum::<u64>() < all_bytes / 10 * 9;
@@ -315,9 +347,9 @@ fn seeds_pass() {
 
 #[test]
 fn seeds_find_the_planted_bugs() {
-    // These seeds begin with a removal, and with a rebuild.
+    // These seeds begin with a removal, and with a join.
     for (seed, mutant, violation) in
-        [(0, Mutant::PlanWithoutBytes, BEGUN), (2, Mutant::TransferWithoutRoom, OVERRUN)]
+        [(0, Mutant::PlanWithoutBytes, BEGUN), (6, Mutant::TransferWithoutRoom, OVERRUN)]
     {
         plant(Some(mutant));
         let found = run(seed);

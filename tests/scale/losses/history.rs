@@ -188,7 +188,7 @@ impl History {
         Ok(())
     }
 
-    async fn list(&self, node: u16, kind: Kind) -> Result<(), String> {
+    pub(crate) async fn list(&self, node: u16, kind: Kind) -> Result<(), String> {
         let count = self.acknowledged.borrow().len();
         let found = BTreeSet::from_iter(
             self.at(node, async move |client| timeout(REQUEST_WITHIN, client.query(kind, 1 << 20)).await?)

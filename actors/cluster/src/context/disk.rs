@@ -82,6 +82,12 @@ impl NodeCore {
         self.store.space().map_or(Fullness::Roomy, Space::fullness)
     }
 
+    /// Whether a partition has missed writes, and may fetch them although the disk is nearly full.
+    pub(crate) fn may_repair_on_full_disk(&self, partition: Partition) -> bool {
+        self.unverified.partitions().contains(&partition)
+            && self.store.space().is_some_and(|space| space.usage().has_room_for_repairs())
+    }
+
     /// Adds a check for the size of indexes that lie beside the store, and move with the partitions.
     #[doc(hidden)]
     pub fn report_index_bytes(&self, check: impl Fn() -> u64 + Send + 'static) {

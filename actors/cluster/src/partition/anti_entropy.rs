@@ -16,6 +16,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::limits::{REPAIR_BATCH_BYTES_MAX, SCAN_STEP_ITEMS_MAX};
 use ringwork_core::module::fingerprint::GroupOf;
 use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::Fullness;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::repair::exchange::{Answer, NotNow, Question};
 use ringwork_core::repair::listing::{Summing, Wanted, list, pick};
@@ -231,7 +232,10 @@ pub(crate) async fn answer(
                 return Ok(Answer::NotNow(NotNow::NotHolder));
             };
             let items = items.into_iter().map(Into::into).collect();
-            service.merge(partition, ownership, items).await.map(|_| Answer::Taken)
+            match service.merge(partition, ownership, items).await {
+                Err(_) if node.disk_fullness() >= Fullness::Full => Ok(Answer::NotNow(NotNow::Busy)),
+                merged => merged.map(|()| Answer::Taken),
+            }
         }
     }
 }

@@ -67,13 +67,13 @@ impl<V: Vnode> Task<V> {
     }
 
     /// Whether it does more than read or delete.
-    pub(crate) fn needs_space(&self) -> bool {
+    pub(crate) fn needs_space(&self, may_repair: impl FnOnce() -> bool) -> bool {
         use ringwork_core::module::vnode::Item as _;
         match self {
             Self::Read(_) | Self::Page(_) => false,
             Self::Run(command) => !V::only_deletes(command),
             Self::Merge(item) => !item.is_deletion(),
-            Self::MergeMany(items) => !items.iter().all(V::Item::is_deletion),
+            Self::MergeMany(items) => !items.iter().all(V::Item::is_deletion) && !may_repair(),
         }
     }
 }

@@ -426,6 +426,14 @@ impl Usage {
         let free_bytes = self.free_bytes + self.used_bytes.saturating_sub(self.data_bytes);
         free_bytes as i64 - Fullness::roomy_from_bytes(self.reserve_bytes, self.disk_bytes) as i64
     }
+
+    /// Whether a replica may still fetch writes that it has missed. That may take a little of the reserve: when all
+    /// disks fill up together, each replica has missed a few, and lists need one that is complete.
+    pub fn has_room_for_repairs(&self) -> bool {
+        let margin_bytes =
+            Fullness::roomy_from_bytes(self.reserve_bytes, self.disk_bytes) - self.reserve_bytes;
+        self.free_bytes > 0 && self.spare_bytes() + 2 * margin_bytes as i64 >= 0
+    }
 }
 
 #[cfg(test)]

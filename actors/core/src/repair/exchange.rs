@@ -311,6 +311,9 @@ pub struct Exchange {
     /// The keys of items that this side lacks, or has in another state.
     to_fetch: VecDeque<Vec<u8>>,
     differed: bool,
+    /// The other replica takes no items.
+    only_fetches: bool,
+    has_fetched_all: bool,
     repaired: Repaired,
     /// When the next batch may be sent.
     resume_ms: u64,
@@ -339,6 +342,8 @@ impl Exchange {
             to_send: VecDeque::new(),
             to_fetch: VecDeque::new(),
             differed: false,
+            only_fetches: false,
+            has_fetched_all: false,
             repaired: Repaired::default(),
             resume_ms: 0,
         }
@@ -368,11 +373,18 @@ impl Exchange {
                     let why = "it answered what it was not asked".to_owned();
                     return self.end(Ending::GaveUp { side, why, repaired: self.repaired });
                 }
-                if let Answer::NotNow(why) = answer {
-                    let side = open.side;
-                    return self.end(Ending::NotNow(side, why, self.repaired));
+                let is_full =
+                    answer == Answer::NotNow(NotNow::Busy) && matches!(open.question, Question::Take(_));
+                match (answer, open.side) {
+                    // This replica can still become complete, by fetching what it lacks.
+                    (_, Side::Theirs) if is_full => {
+                        self.open.clear();
+                        (self.only_fetches, self.phase) = (true, Phase::Listing);
+                    }
+                    (_, side) if is_full => return self.end(self.without_room(side)),
+                    (Answer::NotNow(why), side) => return self.end(Ending::NotNow(side, why, self.repaired)),
+                    (answer, _) => open.answer = Some(answer),
                 }
-                open.answer = Some(answer);
             }
             Event::Failed { number, why } => {
                 if let Some(open) = self.open.iter_mut().find(|open| open.number == number)
@@ -402,6 +414,16 @@ impl Exchange {
         let waits = self.open.iter().filter(|open| open.answer.is_none()).map(|open| open.due_ms).min();
         effects.push(Effect::WakeAt(waits.unwrap_or(self.resume_ms).max(now_ms)));
         effects
+    }
+
+    /// Whether the exchange has given up sending, but has fetched all that the own replica lacked.
+    #[doc(hidden)]
+    pub fn has_fetched_all(&self) -> bool {
+        self.has_fetched_all
+    }
+
+    fn without_room(&self, side: Side) -> Ending {
+        Ending::GaveUp { side, why: "it has no room for the items".to_owned(), repaired: self.repaired }
     }
 
     fn end(&mut self, ending: Ending) -> Vec<Effect> {
@@ -601,6 +623,10 @@ impl Exchange {
             return Some(Ending::Repaired { repaired: self.repaired, more: true });
         }
 
+        if self.only_fetches {
+            self.to_send.clear();
+        }
+
         let over = self.mine.is_over() && self.theirs.is_over();
         let whole = if over { 1 } else { REPAIR_BATCH_ITEMS_MAX };
         for from in [Side::Mine, Side::Theirs] {
@@ -613,6 +639,10 @@ impl Exchange {
             }
         }
 
+        if over && self.only_fetches {
+            self.has_fetched_all = true;
+            return Some(self.without_room(Side::Theirs));
+        }
         if over {
             let repaired = self.repaired;
             return Some(match self.differed {

@@ -107,6 +107,8 @@ struct PairState {
     compared_ms: Option<u64>,
     /// The replicas were compared completely, and missing items were sent.
     was_compared: bool,
+    /// The own replica has all that the other had, although the other could take nothing.
+    has_fetched_all: bool,
     /// A replica has missed a write since the running comparison began.
     is_outdated: bool,
     /// When the last comparison ended; `None` before the first.
@@ -155,6 +157,7 @@ impl PairState {
     /// Forgets all results. A second pass would only see the differences of the first.
     fn begin_anew(&mut self) {
         self.was_compared = false;
+        self.has_fetched_all = false;
         self.refusals = 0;
         self.before = None;
         self.next = Next::RootComparison;
@@ -443,7 +446,16 @@ impl Schedule {
 
     /// Whether a partition that was unverified has been compared with all other replicas since.
     pub fn is_verified(&self, size: RingSize, n: usize, partition: Partition) -> bool {
-        pairs_with(size, n, partition).all(|pair| self.was_compared(pair))
+        let lacks_nothing = |state: &PairState| state.was_compared || state.has_fetched_all;
+        pairs_with(size, n, partition).all(|pair| self.states.get(&pair).is_some_and(lacks_nothing))
+    }
+
+    /// To be called before [`Self::ended`] if an exchange has only fetched.
+    #[doc(hidden)]
+    pub fn note_fetched_all(&mut self, pair: Pair) {
+        if let Some(state) = self.states.get_mut(&pair) {
+            state.has_fetched_all |= !state.is_outdated;
+        }
     }
 
     /// Whether a pair was compared completely since [`Self::compare_anew`].

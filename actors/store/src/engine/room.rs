@@ -56,11 +56,24 @@ impl Figures {
         self.free_bytes_min.max(with_overhead(self.unflushed_bytes.max(rewrite_bytes)))
     }
 
+    /// Journals whose rows are in tables, and the tables that are being replaced, are about to be freed. If they counted,
+    /// each replica would refuse other writes for a moment, until none has all.
+    fn lasting_free_bytes(&self) -> u64 {
+        let passing_bytes = self.journal_bytes.saturating_sub(self.unflushed_bytes) + self.granted_bytes;
+        self.volume.free_bytes + passing_bytes.min(self.reserve_bytes() / 4)
+    }
+
     fn fullness(&self, is_stalled: bool) -> Fullness {
         if is_stalled || self.volume.free_bytes + self.ballast_bytes < LAST_BYTES {
             return Fullness::Exhausted;
         }
-        Fullness::of(self.volume.free_bytes, self.reserve_bytes(), self.volume.size_bytes)
+        Fullness::of(self.lasting_free_bytes(), self.reserve_bytes(), self.volume.size_bytes)
+    }
+
+    /// Whether the journals take room that is about to be needed.
+    pub(super) fn are_journals_in_the_way(&self) -> bool {
+        let roomy_from_bytes = Fullness::roomy_from_bytes(self.reserve_bytes(), self.volume.size_bytes);
+        self.volume.size_bytes > 0 && self.volume.free_bytes < roomy_from_bytes + self.journal_bytes
     }
 }
 
@@ -119,7 +132,12 @@ impl Room {
         (figures.volume, figures.ballast_bytes) = (volume, ballast_bytes);
         let is_stalled =
             is_stalled && self.lacks_room_to_flush.load(Relaxed) || self.waiting.load(Relaxed) > 0;
-        let now = figures.fullness(is_stalled);
+
+        // The first room that returns is left to the repair of what this node has refused.
+        let now = match figures.fullness(is_stalled) {
+            Fullness::Tight if self.fullness() >= Fullness::Full => Fullness::Full,
+            now => now,
+        };
         let before = LEVELS[usize::from(self.fullness.swap(now as u8, Relaxed))];
         let (free_bytes, free_bytes_min) = (volume.free_bytes, figures.reserve_bytes());
         drop(figures);

@@ -233,10 +233,7 @@ impl Shared {
     }
 
     fn measure_store(&self) {
-        // A journal is created with its full length, and takes only the blocks that are written.
-        let journals =
-            super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
-        let journal_bytes = journals.map(|file| file.blocks() * 512).sum();
+        let journal_bytes = self.writer.allocated_journal_bytes();
         let keyspaces = self.writer.keyspaces();
         let tables =
             Vec::from_iter(keyspaces.iter().map(|keyspace| keyspace.figure(AbstractTree::disk_space)));
@@ -302,7 +299,7 @@ impl Rounds {
         let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
 
         let is_tight = writer.room.fullness() > Fullness::Roomy;
-        if is_tight && self.shared.holds_much() {
+        if writer.room.figures().are_journals_in_the_way() && self.shared.holds_much() {
             unless_full(self.shared.free_journals())?;
         }
         let postponed =

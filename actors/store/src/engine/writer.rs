@@ -460,6 +460,9 @@ impl Writer {
         self.sync()?;
         self.attempt("removing a journal", || commit_log::remove(&self.directory, *oldest..needed))?;
         *oldest = needed;
+
+        let journal_bytes = self.allocated_journal_bytes();
+        self.measure_room_and(|figures| figures.journal_bytes = journal_bytes);
         Ok(())
     }
 }

@@ -2,8 +2,10 @@
 
 use super::{State, Writer};
 use crate::engine::commit_log::{Journal, Record};
+use crate::engine::rescue;
 use crate::engine::room::Figures;
 use ringwork_core::module::store::StoreError;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -55,6 +57,12 @@ impl Writer {
         self.room.waiting.fetch_sub(1, Relaxed);
         self.measure_room();
         done
+    }
+
+    /// A journal is created with its full length, and takes only the blocks that are written.
+    pub(in crate::engine) fn allocated_journal_bytes(&self) -> u64 {
+        let journals = rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
+        journals.map(|file| file.blocks() * 512).sum()
     }
 
     pub(in crate::engine) fn measure_room(&self) {
