@@ -84,6 +84,33 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_disk_shortfall_after_loss_bytes{job="well"}', values: 0x600}
+      - {series: 'ringwork_disk_shortfall_after_loss_bytes{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkNoRoomForALoss", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_disk_refuses_transfers{job="well"}', values: 0x600}
+      - {series: 'ringwork_disk_refuses_transfers{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkTransfersWaitForRoom", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_stores_set_aside{job="well"}', values: 0x600}
+      - {series: 'ringwork_stores_set_aside{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkDataSetAside", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_disk_free_bytes{job="well"}', values: 3000-1x600}
       - {series: 'ringwork_disk_free_bytes{job="ill"}', values: 3000-2x600}
       - {series: 'ringwork_disk_size_bytes{job="well"}', values: 10000x600}

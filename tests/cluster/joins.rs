@@ -5,9 +5,11 @@ use crate::manual::{Thing, Things};
 use crate::max_register::MaxRegister;
 use crate::{eventually, stop};
 use ringwork_core::cluster::metadata::features;
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::item_module::OfItems;
+use ringwork_core::module::vnode::Vnode;
 use ringwork_core::prelude::ItemFields;
 use ringwork_runtime::cluster::administration::Change;
 use ringwork_runtime::node::{Node, NodeOptions};
@@ -87,4 +89,70 @@ fn moves_keep_copies_apart() {
             stop(node).await;
         }
     });
+}
+
+#[test]
+fn a_leave_does_not_wait_for_a_member_that_is_marked_down() {
+    for is_marked_first in [true, false] {
+        simulate(async {
+            let (mut machines, mut nodes) = ([1, 2, 3, 4, 5].map(Machine::new), Vec::new());
+            let seed = machines[0].listen;
+            machines.iter_mut().for_each(|machine| machine.ring_size = 20);
+            for machine in &mut machines {
+                nodes
+                    .push(start(machine.options((!nodes.is_empty()).then_some(seed), features::own())).await);
+            }
+            become_one(&nodes).await;
+            settle(&nodes).await;
+
+            // The node that is to leave gets hints for the one that is down.
+            let (down, leaver) = (nodes.pop().unwrap(), nodes.pop().unwrap());
+            let (down_id, is_claimant) =
+                (down.core().id, down.administration().ring_status().claimant == Some("n5".into()));
+            stop(down).await;
+            let is_down = async || nodes[0].core().ring.load().availability(down_id) == Availability::Down;
+            eventually("n5 is down", is_down).await;
+            let things = nodes[0].service::<OfItems<Things>>().unwrap();
+            for number in 0..100 {
+                let key = format!("key {number}");
+                things.at(key.clone()).save(Thing::with_key(key, number)).await.unwrap();
+            }
+            assert!(!leaver.core().strays.marked().is_empty());
+
+            let administration = nodes[0].administration();
+            if is_marked_first || is_claimant {
+                administration.mark_down("n5").await.unwrap();
+            }
+            let leave =
+                async || administration.stage(Change::Leave { node: Some("n4".into()) }).await.is_ok();
+            eventually("the leave is staged", leave).await;
+            administration.plan().await.unwrap();
+            administration.commit().await.unwrap();
+            administration.mark_down("n5").await.unwrap();
+            tokio::time::timeout(Duration::from_secs(120), leaver.core().ending()).await.unwrap();
+            stop(leaver).await;
+
+            // No comparison has run at n5, so all that it has came as hints.
+            machines[4].repair.exchanges = 0;
+            nodes.push(start(machines[4].options(Some(seed), features::own())).await);
+            settle(&nodes).await;
+            let state = nodes[3].core().ring.load().state().clone();
+            let replicas_at = |key: &str| {
+                let places =
+                    administration.preflist(OfItems::<Things>::SERVICE, key.as_bytes(), None).unwrap().places;
+                places
+                    .iter()
+                    .filter(|place| state.holder(Partition(place.partition)) == Some(down_id))
+                    .count() as u64
+            };
+            let expected: u64 = (0..100).map(|number| replicas_at(&format!("key {number}"))).sum();
+            let totals = nodes[3].administration().handoff_status().totals;
+            let received =
+                totals.iter().filter(|it| it.direction == "in" && it.kind == "hinted").map(|it| it.items);
+            assert_eq!(received.sum::<u64>(), expected);
+            for node in nodes {
+                stop(node).await;
+            }
+        });
+    }
 }

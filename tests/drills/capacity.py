@@ -6,6 +6,8 @@ grow      Fills three nodes until they refuse writes, kills and restarts all, st
 filled    Another program fills one volume to the last byte. Its node restarts, serves reads, takes deletes, frees
           their space and leaves.
 estimate  Compares what a plan says about each disk with what a join, a leave and a forced removal then take.
+refuse    A leave does not fit, and is refused. Another one fits until a disk fills, and is called off.
+aside     A node that alone has some writes is removed, and returns: once soon, and once after the tombstones' time.
 
 The volumes are tmpfs in a mount namespace of the drill's own. With --ext4 they are images on loop devices, which needs root.
 """
@@ -13,6 +15,7 @@ The volumes are tmpfs in a mount namespace of the drill's own. With --ext4 they 
 import argparse
 import collections
 import contextlib
+import functools
 import itertools
 import os
 import shutil
@@ -24,7 +27,17 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nodes import Answer, Node, Testbed, form, kill_all, require, settle, start_all, wait_until
+from nodes import (
+    Answer,
+    Node,
+    Testbed,
+    form,
+    kill_all,
+    require,
+    settle,
+    start_all,
+    wait_until,
+)
 
 MIB = 1 << 20
 PATIENCE_SECONDS = 600
@@ -32,6 +45,9 @@ KINDS = ("kv", "chat", "search", "entity")
 WRITERS = 4
 # A plan may be off by a fifth of what moves, and by what nodes write besides.
 TOLERANCE, NOISE_BYTES = 0.2, 2 * MIB
+# This is the lowest value that `kv.tombstone_keep` takes.
+TOMBSTONE_SECONDS = 60
+TEXT = {"content-type": "text/plain"}
 INSIDE = "RINGWORK_DRILL_HAS_MOUNTS"
 
 
@@ -59,6 +75,12 @@ class Volumes:
 def used_bytes(node: Node) -> int:
     disk = shutil.disk_usage(node.data.parent)
     return disk.total - disk.free
+
+
+def journal_bytes(node: Node) -> int:
+    with contextlib.suppress(FileNotFoundError):
+        return sum(file.stat().st_blocks * 512 for file in node.data.glob("store/*.wal"))
+    return journal_bytes(node)
 
 
 def describe(nodes: Sequence[Node]) -> str:
@@ -100,15 +122,15 @@ class Data:
 
     def lack(self, node: Node, kind: str, number: int) -> str | None:
         """What is wrong with the answer for a record."""
-        path, is_right = {
+        reads: dict[str, tuple[str, Callable[[Answer], bool]]] = {
             "kv": (f"/buckets/b/keys/{number}", lambda answer: len(answer.body) == self.object_bytes),
             "chat": (f"/chat/users/u{number}/messages", lambda answer: len(answer.json()["messages"]) == 1),
             "search": (f"/solr/notes/select?q=id:d{number}&fl=id", lambda answer: answer.json()["response"]["numFound"] == 1),
             "entity": (f"/accounts/a{number}/balance", lambda answer: answer.json() == number + 1),
-        }[kind]
-        check: Callable[[Answer], bool] = is_right
+        }
+        path, is_right = reads[kind]
         answer = node.ask("GET", path)
-        return None if answer.ok and check(answer) else f"{path} at {node.name}: {answer}"
+        return None if answer.ok and is_right(answer) else f"{path} at {node.name}: {answer}"
 
     def write_until(self, nodes: Sequence[Node], is_enough: Callable[[], bool]) -> None:
         is_over = threading.Event()
@@ -143,7 +165,8 @@ class Data:
     def read_throughout(self, nodes: Sequence[Node]) -> Iterator[None]:
         """Reads the records that exist now, and fails if one read does."""
         records = list(zip(*([(kind, number) for number in self.acknowledged[kind]] for kind in KINDS), strict=False))
-        failures, counts, is_over = [], collections.Counter[str](), threading.Event()
+        failures: list[str] = []
+        counts, is_over = collections.Counter[str](), threading.Event()
 
         def read() -> None:
             for node, group in zip(itertools.cycle(nodes), itertools.cycle(records)):
@@ -165,15 +188,24 @@ class Data:
 
 def begin(nodes: Sequence[Node], object_bytes: int) -> Data:
     data = Data(object_bytes)
+
+    def takes(kind: str) -> bool:
+        return data.write(nodes[0], kind).ok
+
     nodes[0].run("search", "index", "create", "notes")
     for kind in KINDS * 5:
-        wait_until(f"a write of {kind}", lambda kind=kind: data.write(nodes[0], kind).ok, 60, 0.2)  # type: ignore[misc]
+        wait_until(f"a write of {kind}", functools.partial(takes, kind), 60, 0.2)
     data.wait_for_reads(nodes)
     return data
 
 
+def gauge(node: Node, name: str) -> float:
+    lines = node.must("GET", "/metrics").text.splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"ringwork_{name} "))
+
+
 def is_full(node: Node) -> bool:
-    return "\nringwork_disk_full 1" in node.must("GET", "/metrics").text
+    return gauge(node, "disk_full") == 1
 
 
 def grow(volumes: Volumes) -> None:
@@ -283,8 +315,8 @@ def estimate(volumes: Volumes) -> None:
                 for disk, used in moves
             ]
 
-        # Journals are removed, and indexes merged, a little later.
-        time.sleep(45)
+        wait_until("the journals are flushed", lambda: all(journal_bytes(node) < NOISE_BYTES for node in staying), 120, 1)
+        time.sleep(10)
         for node in staying:
             now, planned, used = (size / MIB for size in (disks[node.name]["now_bytes"], disks[node.name]["after_bytes"], used_bytes(node)))
             print(f"  {what}: {node.name} had {now:.0f} MiB; planned {planned - now:+.1f}, took {used - now:+.1f}", flush=True)
@@ -304,7 +336,85 @@ def estimate(volumes: Volumes) -> None:
     data.check(nodes[0], every=10)
 
 
-SCENARIOS = {"grow": (grow, 2048), "filled": (filled, 256), "estimate": (estimate, 1024)}
+def refuse(volumes: Volumes) -> None:
+    nodes = [volumes.node(f"n{number}", ["cluster.ring_size=12"]) for number in range(1, 5)]
+    form(nodes)
+    data, first = begin(nodes, 64 * 1024), nodes[0]
+    data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 4)
+    wait_until("the journals are flushed", lambda: journal_bytes(first) < MIB, 120, 0.5)
+
+    # The reserve is an eighth of the disk. A partition takes a sixteenth.
+    other = first.data.parent / "other"
+    other.write_bytes(bytes(shutil.disk_usage(first.data).free - volumes.size_mib * MIB // 7))
+    wait_until("the metric warns", lambda: gauge(first, "disk_shortfall_after_loss_bytes") > 0)
+    require("n1 would lack" in first.attempt("doctor").stdout, "doctor does not warn")
+
+    first.run("cluster", "leave", "n4")
+    print(first.run("cluster", "plan"))
+    require("n1 lacks" in first.attempt("cluster", "commit").stderr, "the leave is not refused")
+
+    other_bytes = other.stat().st_size
+    other.unlink()
+    nodes[3].run("handoff", "pause")
+    first.commit(1)
+    other.write_bytes(bytes(other_bytes))
+    wait_until("the disk is measured", lambda: gauge(first, "disk_shortfall_after_loss_bytes") > 0)
+    nodes[3].run("handoff", "resume")
+    wait_until("a transfer waits", lambda: "the disk of n1 lacks" in nodes[3].run("handoff", "status"), 60, 0.5)
+    require(gauge(first, "disk_refuses_transfers") == 1 and not is_full(first), "n1 has taken a transfer without room")
+
+    first.run("cluster", "cancel")
+    settle(nodes)
+    require(all(member["status"] == "valid" for member in first.json("/admin/members")["members"]), "n4 does not stay")
+    data.wait_for_reads(nodes)
+    data.check(nodes[3])
+
+
+def aside(volumes: Volumes) -> None:
+    settings = ["cluster.automatic=true", "cluster.expected_nodes=4", "cluster.remove_after=10s", "cluster.ring_size=12"]
+    settings.append(f"kv.tombstone_keep={TOMBSTONE_SECONDS}s")
+    nodes = [volumes.node("n1", settings)]
+    nodes += [volumes.node(f"n{number}", settings, nodes[0]) for number in (2, 3, 4)]
+    nodes[0].settings.append(f"cluster.seeds={nodes[0].cluster}")
+    start_all(nodes)
+    *others, absent = nodes
+
+    def is_member() -> bool:
+        return any(member["name"] == absent.name for member in others[0].json("/admin/members")["members"])
+
+    def write_alone_and_return(path: str, after_seconds: float) -> None:
+        settle(nodes)
+        kill_all(others)
+        wait_until("n4 takes a write alone", lambda: absent.ask("PUT", path, "only here", TEXT).ok, 60, 0.5)
+        absent.stop()
+        start_all(others)
+        wait_until("n4 is removed", lambda: not is_member(), 120, 0.5)
+        time.sleep(after_seconds)
+        absent.spawn()
+        wait_until("n4 joins again", is_member, 120, 0.5)
+
+    write_alone_and_return("/buckets/b/keys/soon", 0)
+    wait_until("its write is merged", lambda: others[0].ask("GET", "/buckets/b/keys/soon").text == "only here", 60, 0.5)
+    wait_until("n4 is admitted", lambda: all(it["partitions"] for it in others[0].json("/admin/members")["members"]), 60, 0.5)
+
+    write_alone_and_return("/buckets/b/keys/late", TOMBSTONE_SECONDS)
+    wait_until("doctor reports its files", lambda: "--salvage" in others[0].attempt("doctor").stdout, 60, 0.5)
+    require(gauge(absent, "stores_set_aside") == 1, "the metric does not count the files")
+    require(others[0].ask("GET", "/buckets/b/keys/late").status == 404, "old data was merged")
+
+    directory = next(path for path in (absent.data / "removed").iterdir() if not (path / "merged").exists())
+    salvaged = volumes.node("salvaged")
+    salvaged.start("--salvage", str(directory))
+    wait_until("the write is salvaged", lambda: salvaged.ask("GET", "/buckets/b/keys/late").text == "only here", 60, 0.5)
+
+
+SCENARIOS = {
+    "grow": (grow, 2048),
+    "filled": (filled, 256),
+    "estimate": (estimate, 1024),
+    "refuse": (refuse, 256),
+    "aside": (aside, 256),
+}
 
 
 def main() -> None:

@@ -34,6 +34,8 @@ struct Log {
     undeleted: Undeleted,
     /// The undeleted messages that are dated after the mark. They have tombstones under their first ids.
     returned: BTreeSet<MessageId>,
+    /// The messages of the backup that have tombstones.
+    buried: BTreeSet<MessageId>,
     /// The user, if a rollback has met one of those. It is foreign only if no tombstone of the backup's explains it.
     with_returned: Option<String>,
 }
@@ -74,8 +76,7 @@ impl Log {
             return Finding::Untouched.with(None);
         };
 
-        // If the log is written anew, the message gets its place only if the new mark passes the tombstone.
-        self.tail = self.tail.max(Some(id));
+        self.buried.insert(id);
         self.is_pinned = true;
 
         let id = id.recovered(id.start(), self.mark.unwrap_or(id));
@@ -117,6 +118,13 @@ impl Rules for Logs {
             }
             ChatItem::Message { id, .. } | ChatItem::Keyed { id, .. } => (id.start(), id),
         };
+
+        // The new mark stays in the present, so it may not have passed the tombstone.
+        if let Some(mark) = log.mark.filter(|mark| log.is_rewritten && log.buried.contains(id) && *id > *mark)
+        {
+            *id = id.recovered(id.start(), mark);
+            return Some(saved);
+        }
 
         let Some(mark) = log.mark.filter(|mark| *id <= *mark) else { return Some(saved) };
         let new_id = id.recovered(start, mark);
@@ -202,7 +210,7 @@ impl Rules for Logs {
     }
 
     fn end_routing_key(&mut self) -> Option<ChatItem> {
-        let Log { outdated, tail, moving, mark, is_pinned, returned, with_returned, .. } =
+        let Log { outdated, tail, moving, mark, is_pinned, returned, with_returned, buried, .. } =
             std::mem::take(&mut self.log);
         let outdated = outdated.or(with_returned.filter(|_| !returned.is_empty()));
         let (user, through) = match outdated.zip(tail) {
@@ -211,6 +219,7 @@ impl Rules for Logs {
         };
 
         (self.log.mark, self.log.is_rewritten) = (Some(through), true);
+        self.log.buried = buried;
         Some(ChatItem::Mark { user, through })
     }
 
@@ -280,6 +289,28 @@ mod tests {
                 prop_assert_eq!(times(&chat, user), Vec::from_iter((2..=8).chain(kept.clone())));
             }
             prop_assert_eq!(times(&chat, "amy"), kept);
+        }
+    }
+
+    #[test]
+    fn a_rollback_past_a_tombstone_leaves_the_mark_in_the_present_and_can_be_repeated() {
+        let ahead = MessageId::from_ulid_text("01ARZ3NDEKTSV4RRFFQ69G0001").unwrap();
+        for has_sent_since in [false, true] {
+            let mut chat = Harness::new();
+            send(&mut chat, "ann", 1);
+            chat.merge(message("ann", ahead, "ahead"));
+            let saved = chat.fold();
+
+            chat.merge(mark("ann", id(2)));
+            chat.merge(ChatItem::tombstone("ann", ahead));
+            if has_sent_since {
+                send(&mut chat, "ann", 4);
+            }
+
+            recover(&mut chat, &saved, Goal::rollback(10), 0);
+            assert_eq!(recover(&mut chat, &saved, Goal::rollback(10), 0), 0);
+            assert_eq!(times(&chat, "ann"), [1, ahead.time_ms()]);
+            assert!(chat.fold().iter().all(|item| item.is_tombstone() || item.id() < id(10)));
         }
     }
 

@@ -52,7 +52,7 @@ pub(super) async fn run(arguments: OpenArguments) -> Result<(), CliError> {
     let newest = format!("{path}?before=end&limit={}", EARLIER_MESSAGES + 1);
     let page = at_any(&nodes, &mut 0, async |client| client.get(&newest).await).await?;
     // Tombstones take places in a page, so a short one need not be the whole log.
-    let has_earlier = page["messages"].get(EARLIER_MESSAGES).is_some() || page["more"] == true;
+    let has_earlier = page["messages"].get(EARLIER_MESSAGES).is_some() || page["next"].is_string();
     let before_them = page["messages"][0]["id"].as_str().filter(|_| has_earlier);
     let after = before_them.map_or_else(|| MessageId::SMALLEST.to_string(), str::to_owned);
 

@@ -230,6 +230,14 @@ mod tests {
     }
 
     #[test]
+    fn many_messages_from_the_future_wait_no_longer_than_others() {
+        let sent = stream(&Vec::from_iter(
+            (0..1000).map(|number| (BEGIN_MS + 200_000 + number, BEGIN_MS + 500, true)),
+        ));
+        assert!(sent.len() == 1000 && sent[999].1 <= BEGIN_MS + 3000, "{:?}", sent.last());
+    }
+
+    #[test]
     fn a_single_message_hardly_waits() {
         assert_eq!(stream(&[(BEGIN_MS + 500, BEGIN_MS + 501, true)])[0].1, BEGIN_MS + 550);
     }

@@ -161,9 +161,22 @@ impl DiskTree {
 
 impl Drop for DiskTree {
     fn drop(&mut self) {
-        if *self.is_removed.get_mut()
-            && let Err(error) = fs::remove_dir_all(self.path())
-        {
+        if !*self.is_removed.get_mut() {
+            return;
+        }
+
+        // A file keeps its blocks for as long as it is open. After a panic the engine may refuse to name its tables.
+        let close = |files: &Arc<DescriptorTable>| {
+            let version = self.tree.current_version();
+            version
+                .iter_tables()
+                .for_each(|table| files.remove_for_table(&(self.tree.id(), table.id()).into()));
+        };
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            self.tree.tree_config().descriptor_table.iter().for_each(close)
+        }));
+
+        if let Err(error) = fs::remove_dir_all(self.path()) {
             tracing::warn!(path = %self.path().display(), %error, "cannot remove the files of a keyspace");
         }
     }

@@ -482,6 +482,36 @@ mod tests {
         assert!(!is_due(100, 100, 1000), "too small");
     }
 
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn no_file_of_a_dropped_keyspace_stays_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        let id =
+            KeyspaceId::Vnode { service: "t".into(), partition: Partition(0), generation: Generation(0) };
+        let opened = store.open(&id).unwrap();
+        store
+            .commit(&mut vec![Write { tree: opened.slot, key: "key".into(), value: Some("value".into()) }])
+            .unwrap();
+        store.flush(&id);
+        assert!(opened.tree.get(b"key").unwrap().is_some());
+
+        let is_open = || {
+            let mut files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            files.any(|file| {
+                file.path().read_link().is_ok_and(|it| it.starts_with(directory.path().join("keyspaces")))
+            })
+        };
+        assert!(is_open());
+        drop(opened);
+        store.drop_keyspace(&id).unwrap();
+
+        // A merge may still look at it.
+        let (_sender, never) = bounded::<()>(0);
+        assert!((0..1000).any(|_| never.recv_timeout(Duration::from_millis(10)).is_err() && !is_open()));
+    }
+
     fn table_bytes(directory: &Path) -> u64 {
         let size = |entry: std::fs::DirEntry| match entry.metadata() {
             Ok(found) if found.is_dir() => table_bytes(&entry.path()),
