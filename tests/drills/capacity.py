@@ -272,6 +272,7 @@ def filled(volumes: Volumes) -> None:
     data.wait_for_reads([victim])
     data.check(victim, every=10)
     require(data.write(victim, "kv").status == 503, "a full node takes a write")
+    require("too little room" in victim.attempt("compact").stderr, "a compaction without room does not say so")
 
     def store_bytes() -> int:
         return sum(file.stat().st_size for file in victim.data.glob("store/keyspaces/*/tables/*") if file.exists())
@@ -348,6 +349,9 @@ def refuse(volumes: Volumes) -> None:
     other.write_bytes(bytes(shutil.disk_usage(first.data).free - volumes.size_mib * MIB // 7))
     wait_until("the metric warns", lambda: gauge(first, "disk_shortfall_after_loss_bytes") > 0)
     require("n1 would lack" in first.attempt("doctor").stdout, "doctor does not warn")
+
+    large = first.ask("PUT", "/buckets/b/keys/large", os.urandom(volumes.size_mib * MIB // 8), TEXT)
+    require(large.status == 503 and not is_full(first), f"a write takes the reserve: {large}")
 
     first.run("cluster", "leave", "n4")
     print(first.run("cluster", "plan"))

@@ -320,7 +320,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
     /// write counts as incomplete. So if all nodes were full, refused writes would leave no replica to list or search.
     fn without_space(&self, items: &[V::Item], command: Option<&V::Command>) -> Option<Refusal> {
         let only_deletes = || items.iter().all(V::Item::is_deletion) && command.is_none_or(V::only_deletes);
-        self.service.0.node.without_space(!V::IN_MEMORY, || !only_deletes())
+        let largest_bytes =
+            || items.iter().map(V::Item::bytes_about).chain(command.map(V::payload_bytes)).max();
+        let node = Some(&self.service.0.node).filter(|_| !V::IN_MEMORY)?;
+        node.without_space(true, || !only_deletes())
+            .or_else(|| node.without_room_for(|| largest_bytes().unwrap_or(0)))
     }
 
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.

@@ -26,6 +26,8 @@ pub struct Volume {
     pub free_bytes: u64,
     /// Its size.
     pub size_bytes: u64,
+    /// No further file can be created, however much is free.
+    pub lacks_inodes: bool,
 }
 
 impl Volume {
@@ -35,6 +37,7 @@ impl Volume {
         Some(Self {
             free_bytes: found.f_bavail * found.f_frsize,
             size_bytes: found.f_blocks * found.f_frsize,
+            lacks_inodes: found.f_files > 0 && found.f_favail == 0,
         })
     }
 

@@ -2,6 +2,7 @@
 //! temporary name, synced, and renamed, and then the directory is synced. The previous version is kept beside it. If a
 //! file cannot be read, the error names it and says what to do; the node never silently starts without it.
 
+use crate::ballast::{self, Volume};
 use ringwork_core::wire::{self, Kind, WireError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -75,9 +76,14 @@ pub fn write_whole<T: Serialize>(path: &Path, kind: Kind, version: u16, value: &
     let mut step_bytes = 16 * 1024;
     loop {
         match replace(path, kind, version, value) {
-            Err(error) if error.is_disk_full() && crate::ballast::release(directory, step_bytes) => {
-                step_bytes *= 2
+            // The ballast has no inodes to give, but the version before the present one has.
+            Err(error) if error.is_disk_full() && Volume::of(directory).is_some_and(|it| it.lacks_inodes) => {
+                if fs::remove_file(with_suffix(path, "previous")).is_err() {
+                    let why = "No space left on device: it has no free inode; delete some files";
+                    return Err(io_error(path)(io::Error::new(io::ErrorKind::StorageFull, why)));
+                }
             }
+            Err(error) if error.is_disk_full() && ballast::release(directory, step_bytes) => step_bytes *= 2,
             written => return written,
         }
     }

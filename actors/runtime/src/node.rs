@@ -286,6 +286,7 @@ impl Node {
     /// the clean stop. Waits at most `patience` for the vnodes; what they have acknowledged is safe even if they do not
     /// stop in time.
     pub async fn stop(mut self, patience: Duration) -> Result<(), StartError> {
+        self.core.store.space().inspect(|space| space.end_waits());
         if !self.core.is_stopping() {
             self.core.modules.draining.drain(patience).await;
         }

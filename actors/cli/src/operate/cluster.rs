@@ -382,7 +382,9 @@ async fn make_plan(node: &NodeArguments, output: &mut dyn Write) -> Result<(), C
     plan::write(&plan, &disks, output)?;
     write_line(output, "")?;
     write_line(output, "nothing is done yet")?;
-    write_line(output, &format!("apply this plan:        {}", next_command("cluster commit", node)))?;
+    if disks.iter().all(|disk| disk.missing_bytes == 0) {
+        write_line(output, &format!("apply this plan:        {}", next_command("cluster commit", node)))?;
+    }
     write_line(output, &format!("discard staged changes: {}", next_command("cluster clear", node)))
 }
 

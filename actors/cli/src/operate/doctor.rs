@@ -312,6 +312,10 @@ impl Findings {
             let found = format!("if another member were lost, {name} would lack {missing} for its share");
             self.add("disks", false, found, "enlarge the disks or join more nodes");
         }
+        if disk.lacks_inodes {
+            let advice = "delete files of other programs there; 'df -i' counts them";
+            self.add("disks", true, format!("the disk of {name} has no free inode"), advice);
+        }
         if disk.refuses_transfers {
             let advice = "enlarge the disk or join more nodes; 'ringwork cluster cancel' calls a change off";
             self.add("disks", false, format!("transfers to {name} wait for room on its disk"), advice);

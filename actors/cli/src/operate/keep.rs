@@ -2,7 +2,7 @@
 
 use super::cluster::understood;
 use awc::http::Method;
-use ringwork_cluster::cluster::administration::{ClusterSetting, ClusterStatus};
+use ringwork_cluster::cluster::administration::{ClusterSetting, ClusterStatus, MemberStatus};
 use ringwork_cluster::context::automation::{EXCLUDED, NOBODY, parse_names};
 use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{
@@ -131,34 +131,39 @@ async fn exclude_others(client: &NodeClient, kept: &BTreeSet<String>) -> Result<
 
 /// Lets the kept members stay that have begun to leave, and gives them their share of the ring again.
 async fn call_off_leaves(client: &NodeClient, kept: &BTreeSet<String>) -> Result<(), CliError> {
-    let kept_with_status = async |status: &str| {
+    let members = async || {
         let cluster: ClusterStatus = understood(&client.get("/admin/members").await?, client.url())?;
-        let mut members = cluster.members.into_iter();
-        Ok::<_, CliError>(members.find(|it| kept.contains(&it.name) && it.status == status).map(|it| it.name))
+        Ok::<_, CliError>(Vec::from_iter(cluster.members.into_iter().filter(|it| kept.contains(&it.name))))
     };
+    // The status of a member that is marked as down does not show that it leaves.
+    let is_leaving =
+        |it: &MemberStatus| it.status == "leaving" || it.status == "down" && it.pending_partitions == 0;
 
     // The claimant refuses until it has the new setting.
-    let mut attempts_left = CANCEL_ATTEMPTS_MAX;
-    let was_leaving = kept_with_status("leaving").await?.is_some();
-    while kept_with_status("leaving").await?.is_some() {
+    let (mut attempts_left, mut is_called_off) = (CANCEL_ATTEMPTS_MAX, false);
+    while !is_called_off && members().await?.iter().any(is_leaving) {
         attempts_left -= 1;
         match client.post("/admin/cluster/cancel", None).await {
+            Ok(_) => is_called_off = true,
+            Err(CliError::Refused { code: Some(code), .. }) if code == "nothing-to-cancel" => break,
             Err(error) if attempts_left == 0 => return Err(error),
-            Ok(_) => break,
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 
-    let members: ClusterStatus = understood(&client.get("/admin/members").await?, client.url())?;
-    if let Some(gone) = members.members.iter().find(|it| kept.contains(&it.name) && it.status == "exiting") {
+    if let Some(gone) = members().await?.iter().find(|it| it.status == "exiting") {
         let name = printable(&gone.name);
         return Err(CliError::Failed(format!(
             "it is too late to keep {name}; start it again, and it joins anew"
         )));
     }
-    if was_leaving {
-        for step in ["rebalance", "plan", "commit"] {
-            client.post(&format!("/admin/cluster/{step}"), None).await?;
+    for step in ["rebalance", "plan", "commit"].into_iter().filter(|_| is_called_off) {
+        if let Err(error) = client.post(&format!("/admin/cluster/{step}"), None).await {
+            // The automation would wait for a change that stays staged.
+            client.post("/admin/cluster/clear", None).await?;
+            return Err(CliError::Failed(format!(
+                "the members stay, but the ring is not evened out: {error}"
+            )));
         }
     }
     Ok(())

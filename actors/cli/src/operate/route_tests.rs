@@ -65,7 +65,8 @@ async fn a_change_is_staged_planned_and_committed() {
         (status, &staged),
         (200, &json!({"staged": [{"kind": "join", "node": "n2", "location": null, "with": null}]}))
     );
-    let (status, plan) = harness.post("/admin/cluster/plan", None).await;
+    let (status, mut plan) = harness.post("/admin/cluster/plan", None).await;
+    assert_eq!(plan.as_object_mut().unwrap().remove("disks"), Some(json!([])));
     assert_eq!((status, &plan["moved"], &plan["changes"]), (200, &json!(42), &staged["staged"]));
     assert_eq!(harness.get("/admin/plan").await.1, plan);
     assert_eq!(harness.post("/admin/cluster/commit", Some(json!({}))).await, (200, plan));

@@ -2,9 +2,10 @@
 
 use crate::context::node_core::NodeCore;
 use ringwork_core::ids::Partition;
-use ringwork_core::internal::capacity::{DiskReport, shortfall_after_loss};
+use ringwork_core::internal::capacity::{DiskReport, shortfall_after_loss, size_text};
 use ringwork_core::internal::integrity::Scrubbing;
 use ringwork_core::module::store::{Fullness, KeyspaceId, Space};
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use ringwork_store::groups::is_of_groups;
@@ -16,6 +17,10 @@ use std::time::Duration;
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// A sender repeats a refused offer within this time.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(30);
+/// The free space is measured after each such amount, so smaller writes need no check of their own.
+const LARGE_WRITE_BYTES: usize = 1024 * 1024;
+/// With this much room, no write is too large.
+const AMPLE_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
 type SizeCheck = Box<dyn Fn() -> u64 + Send>;
 
@@ -46,6 +51,8 @@ pub struct DiskHealth {
     pub scrubbing: Scrubbing,
     /// The room that the node would lack for its share if another member were removed.
     pub shortfall_after_loss_bytes: u64,
+    /// The file system can create no further file.
+    pub lacks_inodes: bool,
     /// A transfer to this node waits for room.
     pub refuses_transfers: bool,
     /// The data from before a removal of this node that is not in the cluster, each with what to do.
@@ -70,6 +77,7 @@ impl NodeCore {
                     (self.ring.load().state().clone(), usage.data_bytes + self.index_bytes());
                 shortfall_after_loss(&state, self.id, self.copies(), data_bytes, usage.spare_bytes())
             }),
+            lacks_inodes: self.store.space().is_some_and(|space| space.usage().lacks_inodes),
             refuses_transfers: self.refuses_transfers(),
             set_aside: locked(&self.modules.disk.set_aside).clone(),
         }
@@ -80,6 +88,18 @@ impl NodeCore {
     #[inline]
     pub fn disk_fullness(&self) -> Fullness {
         self.store.space().map_or(Fullness::Roomy, Space::fullness)
+    }
+
+    /// The refusal of a single write that is large enough to use up the reserve. It needs its room twice, in the
+    /// journal and in a table, and so do the writes in the queue.
+    #[inline]
+    pub(crate) fn without_room_for(&self, bytes: impl FnOnce() -> usize) -> Option<Refusal> {
+        let room_bytes = Some(self.store.space()?.room_bytes()).filter(|room| *room < AMPLE_BYTES)?;
+        let bytes = Some(bytes()).filter(|bytes| *bytes > LARGE_WRITE_BYTES)?;
+        (2 * (bytes + self.storage.waiting().1) as u64 > room_bytes).then(|| {
+            let (name, size) = (&self.name, size_text(bytes as u64));
+            Refusal::Unavailable(format!("the disk of node {name} has no room for a write of {size}"))
+        })
     }
 
     /// Whether a partition has missed writes, and may fetch them although the disk is nearly full.

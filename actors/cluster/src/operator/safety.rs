@@ -56,11 +56,7 @@ pub struct Difference {
 impl Safety {
     /// Asks all members.
     pub async fn of(node: &NodeCore) -> Self {
-        let conditions = if node.quorum.n_val > node.copies_written() {
-            condition::survey_with_disks(node).await
-        } else {
-            condition::survey(node).await
-        };
+        let conditions = survey(node).await;
         let state = node.ring.load().state().clone();
         let lost = numbered(all_losses(node, &conditions));
 
@@ -165,6 +161,14 @@ fn tombstones_held(node: &NodeCore, state: &ClusterState, conditions: &Condition
         seconds => format!("{} hours", seconds / 3600),
     };
     Some(format!("no tombstones have expired for {age}: {why}"))
+}
+
+/// A raise of the number of copies may wait for room, so the disks are asked for if one is due.
+async fn survey(node: &NodeCore) -> Conditions {
+    match node.quorum.n_val > node.copies_written() {
+        true => condition::survey_with_disks(node).await,
+        false => condition::survey(node).await,
+    }
 }
 
 /// Describes a raise of the number of copies that is under way, or is about to begin.
@@ -295,11 +299,7 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
     {
         return false;
     }
-    let conditions = if node.quorum.n_val > node.copies_written() {
-        condition::survey_with_disks(node).await
-    } else {
-        condition::survey(node).await
-    };
+    let conditions = survey(node).await;
     let are_all_behind =
         members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up));
     has_started_with_all.fetch_or(are_all_behind, Ordering::Relaxed);
@@ -309,11 +309,7 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
 /// Serves the lost keys again, with what is left of them. Returns the partitions of each module.
 pub async fn accept_loss(node: &NodeCore) -> Result<BTreeMap<String, Vec<u16>>, AdministrationRefusal> {
     metadata::catch_up(node).await;
-    let conditions = if node.quorum.n_val > node.copies_written() {
-        condition::survey_with_disks(node).await
-    } else {
-        condition::survey(node).await
-    };
+    let conditions = survey(node).await;
     let lost = all_losses(node, &conditions);
     if lost.is_empty() {
         return Ok(BTreeMap::new());

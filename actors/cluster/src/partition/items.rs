@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{ClusterId, Generation, Partition};
 use ringwork_core::module::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};
-use ringwork_core::module::store::{Flow, KeyRange};
+use ringwork_core::module::store::{Flow, Fullness, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_core::routing::preflist::{Judgement, Role};
@@ -97,6 +97,9 @@ pub(crate) async fn merge_as<V: Vnode>(
     items: Vec<Bytes>,
     origin: Option<ClusterId>,
 ) -> MergedItems {
+    let is_full = asked.role == Role::Primary && service.node.disk_fullness() >= Fullness::Full;
+    let items = if is_full { without_known::<V>(&service.node, partition, items).await? } else { items };
+
     let deadline = service.node.clock.moment() + MERGE_WITHIN;
     for encoded in items.chunks(MERGED_AT_A_TIME) {
         loop {
@@ -169,6 +172,36 @@ pub(crate) fn standing<V: Vnode>(
     let ownership = view.ownership(partition).filter(is_complete);
     let lacking = || format!("node {} does not have all data of partition {} now", node.name, partition.0);
     Ok((ownership.ok_or_else(lacking)?, node.generation_of(partition)))
+}
+
+/// Leaves out the items that would change nothing. A full disk has room for those, and their sender may be waiting to
+/// delete its copy.
+async fn without_known<V: Vnode>(
+    node: &Arc<NodeCore>,
+    partition: Partition,
+    mut items: Vec<Bytes>,
+) -> Result<Vec<Bytes>, String> {
+    let reader = node.clone();
+    let filter = move || {
+        read_partition(&reader, V::SERVICE, partition, |snapshot| {
+            let is_known = |item: &V::Item| {
+                let mut is_known = false;
+                let mut compare = |stored: V::Item| {
+                    is_known |= stored.key() == item.key() && stored.clone().join(item.clone()) == stored;
+                    Flow::Break(())
+                };
+                let range = KeyRange::only(&item.key());
+                catch_unwind(AssertUnwindSafe(|| V::fold(snapshot, &range, &mut compare).is_ok()))
+                    .unwrap_or(false)
+                    && is_known
+            };
+            let mut decoded = decode_items::<V>(&items)?.into_iter();
+            items.retain(|_| !decoded.next().is_some_and(|item| is_known(&item)));
+            Ok(())
+        })
+        .map(|()| items)
+    };
+    node.spawner.on_pool_in_turn(filter).await.map_err(|full| full.to_string())?
 }
 
 /// Reads the committed data of a partition, if it has any.

@@ -1,8 +1,10 @@
 //! Requests to vnode actors and their replies. This module ensures that every request is answered exactly once: a reply
 //! handle that is dropped without an answer sends one itself. It knows no actors.
 
+use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::ClusterId;
+use ringwork_core::ids::Partition;
 use ringwork_core::module::page::{Page, PageBounds};
 use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::{Merged, Vnode};
@@ -66,15 +68,29 @@ impl<V: Vnode> Task<V> {
         matches!(self, Self::Read(_) | Self::Page(_))
     }
 
-    /// Whether it does more than read or delete.
-    pub(crate) fn needs_space(&self, may_repair: impl FnOnce() -> bool) -> bool {
+    /// Its refusal, if the disk has no room for it.
+    #[inline]
+    pub(crate) fn without_space(&self, node: &NodeCore, partition: Partition) -> Option<Refusal> {
         use ringwork_core::module::vnode::Item as _;
-        match self {
+        if V::IN_MEMORY || self.only_reads() {
+            return None;
+        }
+
+        let adds_data = || match self {
             Self::Read(_) | Self::Page(_) => false,
             Self::Run(command) => !V::only_deletes(command),
             Self::Merge(item) => !item.is_deletion(),
-            Self::MergeMany(items) => !items.iter().all(V::Item::is_deletion) && !may_repair(),
-        }
+            Self::MergeMany(items) => {
+                !items.iter().all(V::Item::is_deletion) && !node.may_repair_on_full_disk(partition)
+            }
+        };
+        let largest_bytes = || match self {
+            Self::Read(_) | Self::Page(_) => 0,
+            Self::Run(command) => V::payload_bytes(command),
+            Self::Merge(item) => item.bytes_about(),
+            Self::MergeMany(items) => items.iter().map(V::Item::bytes_about).max().unwrap_or(0),
+        };
+        node.without_space(true, adds_data).or_else(|| node.without_room_for(largest_bytes))
     }
 }
 

@@ -380,8 +380,7 @@ impl<V: Vnode> RunningVnode<V> {
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
             return reply.answer(VnodeAnswer::Refused(refusal));
         }
-        let adds_data = || task.needs_space(|| node.may_repair_on_full_disk(self.partition));
-        if let Some(refusal) = node.without_space(!V::IN_MEMORY && !task.only_reads(), adds_data) {
+        if let Some(refusal) = task.without_space(node, self.partition) {
             node.note_missed(V::SERVICE, self.partition);
             return reply.answer(VnodeAnswer::Refused(refusal));
         }

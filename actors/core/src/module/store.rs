@@ -351,6 +351,12 @@ pub trait Space: Send + Sync {
     fn fullness(&self) -> Fullness {
         if self.is_full() { Fullness::Full } else { Fullness::Roomy }
     }
+    /// What is free besides the reserve. Unlike [`Self::usage`], this is cheap enough for each request.
+    fn room_bytes(&self) -> u64 {
+        u64::MAX
+    }
+    /// The node stops, so a commit must not wait for room any longer.
+    fn end_waits(&self) {}
     /// Whether a commit waits for room. The disk does not hang then.
     fn holds_commits(&self) -> bool {
         false
@@ -418,6 +424,8 @@ pub struct Usage {
     pub reserve_bytes: u64,
     /// What is left of `used_bytes` when the journals are flushed.
     pub data_bytes: u64,
+    /// The file system can create no further file.
+    pub lacks_inodes: bool,
 }
 
 impl Usage {

@@ -70,10 +70,13 @@ impl Former {
     fn finding(&self) -> Option<String> {
         let directory = self.directory.display();
         Some(match self.obstacle.as_ref().filter(|_| !self.is_merged())? {
-            NotMerged::Later(why) => format!("{directory} is not merged yet: {why}. This is tried again"),
+            NotMerged::Later(why) => format!(
+                "{directory} is not merged yet: {why}. This is tried again. If it keeps the node from joining for lack \
+                 of room, move it to another disk, where --salvage can read it"
+            ),
             NotMerged::Unsafe(why) => format!(
-                "{directory} is not merged: {why}. Read it with '{PROGRAM} start --salvage {directory} --data-dir NEW', \
-                 and then delete it"
+                "{directory} is not merged: {why}. Read it with '{PROGRAM} start --salvage {directory} --data-dir \
+                 NEW', and then delete it"
             ),
         })
     }

@@ -30,6 +30,8 @@ pub struct DiskState {
     pub kept_bytes: u64,
     /// The room that the node would lack for its share if another member were removed.
     pub shortfall_after_loss_bytes: u64,
+    /// The file system can create no further file.
+    pub lacks_inodes: bool,
     /// A transfer to this node waits for room.
     pub refuses_transfers: bool,
     /// The data from before a removal of this node that is not in the cluster, each with what to do.
@@ -59,6 +61,7 @@ impl DiskState {
             kept_for_inspection: health.scrubbing.kept,
             kept_bytes: health.scrubbing.kept_bytes,
             shortfall_after_loss_bytes: health.shortfall_after_loss_bytes,
+            lacks_inodes: health.lacks_inodes,
             refuses_transfers: health.refuses_transfers,
             set_aside: health.set_aside,
             scrub_passes: health.scrubbing.passes,

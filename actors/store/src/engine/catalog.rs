@@ -153,6 +153,10 @@ impl DiskTree {
         version.iter_tables().any(|table| TableFile::of(table) == *file && super::salvage::is_readable(table))
     }
 
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Relaxed)
+    }
+
     /// The files stay for as long as they are read.
     pub(super) fn remove(&self) {
         self.is_removed.store(true, Ordering::Relaxed);

@@ -134,6 +134,11 @@ impl Pace {
         self.total_bytes -= self.take(slot).map_or(0, |(bytes, ..)| bytes);
     }
 
+    /// The slots whose buffers have rows of this journal, or of an earlier one.
+    pub(super) fn slots_needing(&self, journal: u64) -> Vec<usize> {
+        self.by_age.values().take_while(|(_, first)| *first <= journal).map(|(slot, _)| *slot).collect()
+    }
+
     /// The first journal with a row that is in no table.
     pub(super) fn oldest_needed(&self) -> Option<u64> {
         let waiting = self.by_age.values().next().map(|(_, journal)| *journal);

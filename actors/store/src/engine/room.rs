@@ -7,7 +7,7 @@ use ringwork_core::module::store::{Fullness, Usage};
 use ringwork_platform::ballast::{self, Volume};
 use ringwork_platform::locks::locked;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 
 /// No flush or merge takes these last bytes, and no delete either. They are for starts and for the node's own records.
@@ -30,6 +30,9 @@ pub(super) struct Room {
     ballast: OnceLock<PathBuf>,
     figures: Mutex<Figures>,
     fullness: AtomicU8,
+    /// What is free besides the reserve.
+    pub(super) room_bytes: AtomicU64,
+    pub(super) is_stopping: AtomicBool,
     /// The commits that wait for room.
     pub(super) waiting: AtomicUsize,
     /// The last flush in the background was refused.
@@ -56,11 +59,14 @@ impl Figures {
         self.free_bytes_min.max(with_overhead(self.unflushed_bytes.max(rewrite_bytes)))
     }
 
-    /// Journals whose rows are in tables, and the tables that are being replaced, are about to be freed. If they counted,
-    /// each replica would refuse other writes for a moment, until none has all.
+    /// Journals whose rows are in tables, and the tables that are being replaced, are about to be freed. If they
+    /// counted, each replica would refuse other writes for a moment, until none has all.
     fn lasting_free_bytes(&self) -> u64 {
         let passing_bytes = self.journal_bytes.saturating_sub(self.unflushed_bytes) + self.granted_bytes;
-        self.volume.free_bytes + passing_bytes.min(self.reserve_bytes() / 4)
+
+        // No journal is freed before the buffers are flushed, so their room must really be there.
+        let dispensable_bytes = self.reserve_bytes().saturating_sub(with_overhead(self.unflushed_bytes));
+        self.volume.free_bytes + passing_bytes.min(self.reserve_bytes() / 4).min(dispensable_bytes)
     }
 
     fn fullness(&self, is_stalled: bool) -> Fullness {
@@ -92,8 +98,9 @@ impl Drop for Grant<'_> {
 
 impl Room {
     pub(super) fn new(directory: &Path) -> Self {
-        let (ballast, figures, fullness, waiting, lacks_room_to_flush) = Default::default();
-        Self { directory: directory.to_owned(), ballast, figures, fullness, waiting, lacks_room_to_flush }
+        let (ballast, figures, fullness, is_stopping, waiting, lacks_room_to_flush) = Default::default();
+        let (directory, room_bytes) = (directory.to_owned(), AtomicU64::new(u64::MAX));
+        Self { directory, ballast, figures, fullness, room_bytes, is_stopping, waiting, lacks_room_to_flush }
     }
 
     pub(super) fn keep_ballast_in(&self, directory: &Path) {
@@ -114,13 +121,14 @@ impl Room {
         let figures = self.figures();
         usage.free_bytes = figures.volume.free_bytes;
         usage.disk_bytes = figures.volume.size_bytes;
+        usage.lacks_inodes = figures.volume.lacks_inodes;
         usage.free_bytes_min = figures.free_bytes_min;
         usage.reserve_bytes = figures.reserve_bytes();
         usage.used_bytes = figures.table_bytes + figures.journal_bytes;
         usage.data_bytes = figures.table_bytes + figures.unflushed_bytes.min(figures.journal_bytes);
     }
 
-    /// Asks the system, and takes the figures that `update` sets. `is_stalled` says that the buffers are at their limit.
+    /// Asks the system, and takes the figures that `update` sets. `is_stalled`: the buffers are at their limit.
     pub(super) fn measure(&self, is_stalled: bool, update: impl FnOnce(&mut Figures)) {
         let volume = Volume::of(&self.directory);
         let ballast_bytes = self.ballast.get().map_or(0, |directory| ballast::bytes(directory));
@@ -140,6 +148,7 @@ impl Room {
         };
         let before = LEVELS[usize::from(self.fullness.swap(now as u8, Relaxed))];
         let (free_bytes, free_bytes_min) = (volume.free_bytes, figures.reserve_bytes());
+        self.room_bytes.store(figures.lasting_free_bytes().saturating_sub(free_bytes_min), Relaxed);
         drop(figures);
 
         match now {
@@ -214,13 +223,17 @@ mod tests {
 
     #[test]
     fn the_reserve_covers_the_buffers_and_the_largest_keyspace() {
-        let volume = Volume { free_bytes: 40 * MIB, size_bytes: 800 * MIB };
+        let volume = Volume { free_bytes: 40 * MIB, size_bytes: 800 * MIB, lacks_inodes: false };
         let figures = Figures { volume, free_bytes_min: 10 * MIB, ..Figures::default() };
         assert_eq!(figures.fullness(false), Fullness::Roomy);
         assert_eq!(figures.fullness(true), Fullness::Exhausted);
         assert_eq!(Figures { unflushed_bytes: 40 * MIB, ..figures }.fullness(false), Fullness::Full);
         assert_eq!(Figures { largest_keyspace_bytes: 40 * MIB, ..figures }.fullness(false), Fullness::Full);
         assert_eq!(Figures { free_bytes_min: 39 * MIB, ..figures }.fullness(false), Fullness::Tight);
+
+        let flushed = Figures { free_bytes_min: 44 * MIB, journal_bytes: 100 * MIB, ..figures };
+        assert_eq!(flushed.fullness(false), Fullness::Roomy);
+        assert_eq!(Figures { unflushed_bytes: 39 * MIB, ..flushed }.fullness(false), Fullness::Full);
 
         let filled = Figures { volume: Volume { free_bytes: 0, ..volume }, ..figures };
         assert_eq!(filled.fullness(false), Fullness::Exhausted);

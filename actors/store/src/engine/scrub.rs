@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use lsm_tree::AbstractTree;
 use ringwork_core::internal::integrity::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL, Scrubbing};
 use ringwork_platform::locks::locked;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -84,7 +84,10 @@ impl Passes {
             }
 
             begun_in_tick = Some(self.ticks);
-            if !self.writer.keyspaces().iter().all(|keyspace| self.verify(keyspace)) {
+
+            // A pass can take days, and must not keep the files of keyspaces that are dropped meanwhile.
+            let keyspaces = Vec::from_iter(self.writer.keyspaces().iter().map(Arc::downgrade));
+            if !keyspaces.iter().filter_map(Weak::upgrade).all(|keyspace| self.verify(&keyspace)) {
                 return;
             }
             locked(&self.shared).1.passes += 1;
@@ -140,7 +143,7 @@ impl Passes {
 
         let mut goes_on = self.pace(FILE_BYTES);
         for table in tree.files() {
-            if !goes_on || health.cause().is_some() {
+            if !goes_on || health.cause().is_some() || tree.is_removed() {
                 break;
             }
             let checked = table.check(Source::Disk, &mut |bytes| {

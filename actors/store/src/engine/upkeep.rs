@@ -3,6 +3,7 @@
 //! rewritten for that reason. On a disk that is nearly full, it frees whatever it can.
 
 use super::catalog::is_disk_full;
+use super::commit_log::JOURNAL_BYTES;
 use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
 use super::layers::guarded;
@@ -168,6 +169,14 @@ impl Space for Upkeep {
         self.shared.writer.room.fullness()
     }
 
+    fn room_bytes(&self) -> u64 {
+        self.shared.writer.room.room_bytes.load(Ordering::Relaxed)
+    }
+
+    fn end_waits(&self) {
+        self.shared.writer.room.is_stopping.store(true, Ordering::Relaxed);
+    }
+
     fn holds_commits(&self) -> bool {
         self.shared.writer.room.waiting.load(Ordering::Relaxed) > 0
     }
@@ -245,12 +254,31 @@ impl Shared {
         });
     }
 
-    /// Replaces the journals by tables, which are smaller. Half of that would free nothing, so all of it has to fit.
+    /// Replaces the journals by tables, which are smaller. A journal is freed only when all its rows are flushed, so
+    /// nothing is begun that does not fit. If not all fit, those of the oldest journal may.
     fn free_journals(&self) -> Result<(), StoreError> {
-        let buffers = self.writer.keyspaces().into_iter().map(|keyspace| keyspace.buffered_bytes());
-        let needed_bytes = buffers.filter(|bytes| *bytes > 0).map(with_overhead).sum();
-        let granted = self.writer.room.grant(needed_bytes, Access::BallastToo).is_some();
-        if granted { self.flush_all() } else { Err(self.writer.no_room("flushing")) }
+        let writer = &self.writer;
+        let has_room_for = |keyspaces: &[Arc<DiskKeyspace>], freed_bytes: u64| {
+            let buffers =
+                keyspaces.iter().map(|keyspace| keyspace.buffered_bytes()).filter(|bytes| *bytes > 0);
+            let needed_bytes = buffers.map(with_overhead).sum();
+            let access = if needed_bytes <= freed_bytes { Access::BallastToo } else { Access::FreeSpace };
+            writer.room.grant(needed_bytes, access).is_some()
+        };
+        if has_room_for(&writer.keyspaces(), u64::MAX) {
+            return self.flush_all();
+        }
+
+        let state = writer.state();
+        let slots =
+            state.pace.oldest_needed().map(|journal| state.pace.slots_needing(journal)).unwrap_or_default();
+        let oldest = Vec::from_iter(slots.into_iter().filter_map(|slot| state.keyspaces[slot].clone()));
+        drop(state);
+        if !has_room_for(&oldest, JOURNAL_BYTES) {
+            return Err(writer.no_room("flushing"));
+        }
+        oldest.iter().try_for_each(|keyspace| writer.flush(keyspace))?;
+        writer.remove_flushed_journals()
     }
 }
 

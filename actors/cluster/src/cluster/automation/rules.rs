@@ -179,7 +179,8 @@ impl Situation<'_> {
         if let Some(silent) = absent.iter().find(|member| self.down_everywhere_for(**member).is_none()) {
             let name = self.state.name_of(*silent);
             return Err(format!(
-                "{name} does not answer although it is not down, or lacks cluster.automatic; restart it with that setting"
+                "{name} does not answer although it is not down, or lacks cluster.automatic; restart it with that \
+                 setting"
             ));
         }
 

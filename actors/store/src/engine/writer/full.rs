@@ -37,8 +37,8 @@ impl Writer {
         }
     }
 
-    /// Repeats a step until it finds room. Its writes are accepted already, so they cannot be refused any more. The
-    /// requests behind them have deadlines, and the node takes no further ones.
+    /// Repeats a step until it finds room, or the node stops. Its writes are accepted already, and cannot be refused.
+    /// The requests behind them have deadlines, and the node takes no further ones.
     pub(in crate::engine) fn waiting_for_room<T>(
         &self,
         mut step: impl FnMut() -> Result<T, StoreError>,
@@ -49,7 +49,7 @@ impl Writer {
         }
 
         self.room.waiting.fetch_add(1, Relaxed);
-        while matches!(done, Err(StoreError::Full(_))) {
+        while matches!(done, Err(StoreError::Full(_))) && !self.room.is_stopping.load(Relaxed) {
             self.measure_room();
             drop(self.progress.wait_timeout(self.state(), ROOM_POLL));
             done = step();

@@ -177,9 +177,30 @@ fn a_replacement_that_dies_before_it_has_its_data_is_removed_too() {
     cluster.take_next_step(1);
 
     cluster.down_for = vec![(id(4), HOUR)];
-    assert_waits(cluster.decide(1), "still being made");
+    let fetching = Vec::from_iter(cluster.state.unrepaired());
+    assert_waits(cluster.decide_with(1, 8, |new| new.missing = fetching), "last copies");
     cluster.down_for = vec![(id(8), HOUR)];
     assert_eq!(cluster.decide(1), Ok(Some(Step::Remove(vec![(id(8), None)]))));
+}
+
+#[test]
+fn a_removal_waits_only_for_rebuilds_that_can_end_without_it() {
+    let mut cluster = Cluster::of(8);
+    cluster.down_for = vec![(id(8), HOUR)];
+    cluster.join(11);
+    cluster.take_next_step(1);
+
+    let state = &cluster.state;
+    let (size, fetching) = (state.size(), Vec::from_iter(state.unrepaired()));
+    let is_source_of = |node, partition| {
+        [1, 2, 13, 14].into_iter().any(|step| state.holder(size.clockwise(partition, step)) == Some(node))
+    };
+    let blocks_all = (2..=7).map(|number| (number, fetching.iter().all(|it| is_source_of(id(number), *it))));
+    for (number, blocks_all) in Vec::from_iter(blocks_all) {
+        cluster.down_for = vec![(id(number), HOUR)];
+        let waits = cluster.decide(1).is_err_and(|why| why.contains("still being made"));
+        assert_eq!(waits, !blocks_all, "n{number}");
+    }
 }
 
 #[test]
