@@ -2,15 +2,15 @@
 
 use crate::harness::{Machine, become_one, settle, simulate};
 use crate::manual::{Thing, Things};
-use crate::max_register::MaxRegister;
-use crate::{eventually, stop};
+use crate::max_register::{Ask, MaxRegister};
+use crate::{eventually, item, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::item_module::OfItems;
-use ringwork_core::module::vnode::Vnode;
 use ringwork_core::prelude::ItemFields;
+use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::cluster::administration::Change;
 use ringwork_runtime::node::{Node, NodeOptions};
 use std::time::Duration;
@@ -97,7 +97,7 @@ fn a_leave_does_not_wait_for_a_member_that_is_marked_down() {
         simulate(async {
             let (mut machines, mut nodes) = ([1, 2, 3, 4, 5].map(Machine::new), Vec::new());
             let seed = machines[0].listen;
-            machines.iter_mut().for_each(|machine| machine.ring_size = 20);
+            machines.iter_mut().for_each(|machine| (machine.ring_size, machine.repair.exchanges) = (20, 0));
             for machine in &mut machines {
                 nodes
                     .push(start(machine.options((!nodes.is_empty()).then_some(seed), features::own())).await);
@@ -112,10 +112,11 @@ fn a_leave_does_not_wait_for_a_member_that_is_marked_down() {
             stop(down).await;
             let is_down = async || nodes[0].core().ring.load().availability(down_id) == Availability::Down;
             eventually("n5 is down", is_down).await;
-            let things = nodes[0].service::<OfItems<Things>>().unwrap();
-            for number in 0..100 {
-                let key = format!("key {number}");
-                things.at(key.clone()).save(Thing::with_key(key, number)).await.unwrap();
+            let register = nodes[0].service::<MaxRegister>().unwrap();
+            let keys = Vec::from_iter((0..100).map(|number| format!("key {number}")));
+            let all = QuorumOptions { w: Some(Count::All), r: Some(Count::All), ..QuorumOptions::default() };
+            for key in &keys {
+                register.key(key.as_bytes()).quorum(all).merge(item(key, 7)).await.unwrap();
             }
             assert!(!leaver.core().strays.marked().is_empty());
 
@@ -132,24 +133,14 @@ fn a_leave_does_not_wait_for_a_member_that_is_marked_down() {
             tokio::time::timeout(Duration::from_secs(120), leaver.core().ending()).await.unwrap();
             stop(leaver).await;
 
-            // No comparison has run at n5, so all that it has came as hints.
-            machines[4].repair.exchanges = 0;
+            // No replicas are compared, so n5 has only what has come as hints.
             nodes.push(start(machines[4].options(Some(seed), features::own())).await);
             settle(&nodes).await;
-            let state = nodes[3].core().ring.load().state().clone();
-            let replicas_at = |key: &str| {
-                let places =
-                    administration.preflist(OfItems::<Things>::SERVICE, key.as_bytes(), None).unwrap().places;
-                places
-                    .iter()
-                    .filter(|place| state.holder(Partition(place.partition)) == Some(down_id))
-                    .count() as u64
-            };
-            let expected: u64 = (0..100).map(|number| replicas_at(&format!("key {number}"))).sum();
-            let totals = nodes[3].administration().handoff_status().totals;
-            let received =
-                totals.iter().filter(|it| it.direction == "in" && it.kind == "hinted").map(|it| it.items);
-            assert_eq!(received.sum::<u64>(), expected);
+            for key in &keys {
+                let read = register.key(key.as_bytes()).quorum(all).read(Ask::Get(key.as_str().into())).await;
+                assert!(read.unwrap().is_ok());
+            }
+            assert_eq!(nodes[0].core().telemetry.read_repairs.value(), 0);
             for node in nodes {
                 stop(node).await;
             }

@@ -272,7 +272,6 @@ def filled(volumes: Volumes) -> None:
     data.wait_for_reads([victim])
     data.check(victim, every=10)
     require(data.write(victim, "kv").status == 503, "a full node takes a write")
-    require("too little room" in victim.attempt("compact").stderr, "a compaction without room does not say so")
 
     def store_bytes() -> int:
         return sum(file.stat().st_size for file in victim.data.glob("store/keyspaces/*/tables/*") if file.exists())
@@ -359,12 +358,12 @@ def refuse(volumes: Volumes) -> None:
 
     other_bytes = other.stat().st_size
     other.unlink()
-    nodes[3].run("handoff", "pause")
+    first.run("handoff", "pause")
     first.commit(1)
     other.write_bytes(bytes(other_bytes))
     wait_until("the disk is measured", lambda: gauge(first, "disk_shortfall_after_loss_bytes") > 0)
-    nodes[3].run("handoff", "resume")
-    wait_until("a transfer waits", lambda: "the disk of n1 lacks" in nodes[3].run("handoff", "status"), 60, 0.5)
+    first.run("handoff", "resume")
+    wait_until("a transfer waits", lambda: any("the disk of n1 lacks" in node.run("handoff", "status") for node in nodes), 60, 0.5)
     require(gauge(first, "disk_refuses_transfers") == 1 and not is_full(first), "n1 has taken a transfer without room")
 
     first.run("cluster", "cancel")
@@ -372,6 +371,11 @@ def refuse(volumes: Volumes) -> None:
     require(all(member["status"] == "valid" for member in first.json("/admin/members")["members"]), "n4 does not stay")
     data.wait_for_reads(nodes)
     data.check(nodes[3])
+
+    fill_to_the_last_byte(first)
+    (first.data / "ballast").unlink()
+    fill_to_the_last_byte(first)
+    require("too little room" in first.attempt("compact").stderr, "a compaction without room does not say so")
 
 
 def aside(volumes: Volumes) -> None:

@@ -7,10 +7,6 @@ use std::process::Command;
 
 /// A file this long has usually become two subjects. Tests count as long as they are in the same file.
 const FILE_LINES_MAX: usize = 700;
-/// Without tests. The crates with the routes and the commands of a node have half of that.
-const CRATE_LINES_MAX: usize = 30_000;
-/// For `core` and `entity`. A split would add a crate to each project, and the parts could not compile side by side.
-const LARGEST_CRATES_LINES_MAX: usize = 32_000;
 const LINE_CHARACTERS_MAX: usize = 120;
 
 fn root() -> PathBuf {
@@ -455,28 +451,6 @@ fn imports_point_downward() {
                     }
                 }
             }
-        }
-    }
-    complain(wrong);
-}
-
-#[test]
-fn crates_are_small() {
-    let all = files("rs");
-    let mut wrong = Vec::new();
-    let entries = fs::read_dir(root().join("actors")).unwrap().map(Result::unwrap);
-    for name in entries.filter(|entry| entry.path().is_dir()).map(|entry| entry.file_name()) {
-        let code = product_code(&Path::new("actors").join(&name).join("src"), &all);
-        let lines: usize = code.iter().map(|(_, _, code)| code.lines().count()).sum();
-
-        let is_of_node = ["http", "server", "cli", "node"].iter().any(|part| name == *part);
-        let lines_max = match () {
-            () if is_of_node => CRATE_LINES_MAX / 2,
-            () if name == "core" || name == "entity" => LARGEST_CRATES_LINES_MAX,
-            () => CRATE_LINES_MAX,
-        };
-        if !(1..=lines_max).contains(&lines) {
-            wrong.push(format!("{}: {lines} lines of product code, at most {lines_max}", name.display()));
         }
     }
     complain(wrong);

@@ -1,6 +1,6 @@
 //! Undelete and rollback of logs. A delete mark never moves back, so deleted messages return with new ids just above
-//! it. Other than those from the future, single messages cannot be deleted. So a rollback deletes a log that has others than the backup, and undeletes
-//! it.
+//! it. Other than those from the future, single messages cannot be deleted. So a rollback deletes a log that has
+//! others than the backup, and undeletes it.
 
 use crate::id::MessageId;
 use crate::item::ChatItem;
@@ -34,10 +34,10 @@ struct Log {
     undeleted: Undeleted,
     /// The undeleted messages that are dated after the mark. They have tombstones under their first ids.
     returned: BTreeSet<MessageId>,
-    /// The messages of the backup that have tombstones.
-    buried: BTreeSet<MessageId>,
     /// The user, if a rollback has met one of those. It is foreign only if no tombstone of the backup's explains it.
     with_returned: Option<String>,
+    /// The messages of the backup that have tombstones.
+    buried: BTreeSet<MessageId>,
 }
 
 /// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the

@@ -195,11 +195,11 @@ impl Automation {
         unfit.iter().map(|(step, reason, _)| (step.clone(), reason.clone())).collect()
     }
 
-    /// Logs the reason if it is new, apart from its figures.
+    /// Logs the reason if it is new, apart from the sizes in it.
     pub(crate) fn note_wait(&self, reason: Option<String>) {
         let before = std::mem::replace(&mut locked(&self.status).waits_because, reason.clone());
-        let words =
-            |text: &String| String::from_iter(text.split(' ').filter(|word| word.parse::<f64>().is_err()));
+        let is_size = |word: &str| word.contains('.') && word.parse::<f64>().is_ok();
+        let words = |text: &String| String::from_iter(text.split(' ').filter(|word| !is_size(word)));
         if let Some(reason) = reason.filter(|reason| before.as_ref().map(words) != Some(words(reason))) {
             tracing::info!("the automation waits: {reason}");
         }
