@@ -5,9 +5,9 @@
 mod releases;
 
 use releases::releases_since;
-use ringwork_test_support::client::says_as_much;
 use ringwork_test_support::client::{Client, ask, chunk};
 use ringwork_test_support::cluster::{Cluster, launches};
+use ringwork_test_support::internal::says_as_much;
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::{wait_until, waited_for};
 use serde_json::{Value, json};

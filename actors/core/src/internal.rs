@@ -17,6 +17,7 @@ pub mod automation {
 
 pub mod capacity {
     pub use crate::cluster::capacity::*;
+    pub use crate::module::store::fullness::Fullness;
 }
 
 pub mod confirmed {

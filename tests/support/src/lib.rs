@@ -9,6 +9,8 @@ pub mod client;
 pub mod cluster;
 pub mod fake_node;
 pub mod fill;
+#[doc(hidden)]
+pub mod internal;
 pub mod kv_client;
 pub mod load;
 pub mod node;

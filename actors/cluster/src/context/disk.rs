@@ -2,9 +2,9 @@
 
 use crate::context::node_core::NodeCore;
 use ringwork_core::ids::Partition;
-use ringwork_core::internal::capacity::{DiskReport, shortfall_after_loss, size_text};
+use ringwork_core::internal::capacity::{DiskReport, Fullness, shortfall_after_loss, size_text};
 use ringwork_core::internal::integrity::Scrubbing;
-use ringwork_core::module::store::{Fullness, KeyspaceId, Space};
+use ringwork_core::module::store::{KeyspaceId, Space};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;

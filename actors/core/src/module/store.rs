@@ -2,12 +2,14 @@
 //! of whole keyspaces. It decides what a storage engine has to guarantee and what each error means. It does not know
 //! any engine, nor when to commit or sync (the runtime's storage thread does).
 
+pub(crate) mod fullness;
 pub(crate) mod integrity;
 pub mod memory;
 
 use crate::ids::{Generation, Partition};
 use crate::wire::{Wire, WireError, from_stored};
 use bytes::Bytes;
+use fullness::Fullness;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -367,38 +369,6 @@ pub trait Space: Send + Sync {
     }
     /// Frees so much of the space that the store holds back, for a small write that follows from a delete.
     fn make_room(&self, _bytes: u64) {}
-}
-
-/// Which writers a disk still has room for.
-#[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-#[non_exhaustive]
-pub enum Fullness {
-    /// All.
-    #[default]
-    Roomy,
-    /// Data that can wait is not added, so that the last room is left to clients.
-    Tight,
-    /// Only the reserve is left: no data is added, but deletes are taken.
-    Full,
-    /// There is no room to record a delete.
-    Exhausted,
-}
-
-impl Fullness {
-    /// What has to stay free before data that can wait is added.
-    pub fn roomy_from_bytes(reserve_bytes: u64, disk_bytes: u64) -> u64 {
-        reserve_bytes + (reserve_bytes / 8).min(disk_bytes / 256)
-    }
-
-    /// The fullness of a disk that can still record deletes.
-    pub fn of(free_bytes: u64, reserve_bytes: u64, disk_bytes: u64) -> Self {
-        match free_bytes {
-            _ if free_bytes < reserve_bytes => Self::Full,
-            _ if free_bytes < Self::roomy_from_bytes(reserve_bytes, disk_bytes) => Self::Tight,
-            _ => Self::Roomy,
-        }
-    }
 }
 
 /// See [`Space::usage`].

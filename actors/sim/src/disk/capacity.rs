@@ -1,9 +1,8 @@
 //! The size of a simulated disk, and the other programs that fill it. A disk has no size until one is set.
 
+use ringwork_core::internal::capacity::Fullness;
 use ringwork_core::module::store::memory::MemoryStore;
-use ringwork_core::module::store::{
-    Direction, Flow, Fullness, KeyRange, KeyspaceId, Space, Store, Tree, Usage,
-};
+use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Space, Store, Tree, Usage};
 use ringwork_platform::locks::locked;
 use std::sync::Mutex;
 

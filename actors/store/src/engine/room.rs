@@ -3,7 +3,8 @@
 //! The reserve is for flushes and merges, which need room before they free any. The ballast lies below the reserve.
 //! Only the journal, and work that frees more than it takes, may use that.
 
-use ringwork_core::module::store::{Fullness, Usage};
+use ringwork_core::internal::capacity::Fullness;
+use ringwork_core::module::store::Usage;
 use ringwork_platform::ballast::{self, Volume};
 use ringwork_platform::locks::locked;
 use std::path::{Path, PathBuf};

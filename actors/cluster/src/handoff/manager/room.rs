@@ -4,8 +4,7 @@
 use super::HandoffManager;
 use crate::context::node_core::NodeCore;
 use ringwork_core::handoff::{Kind, MergeTarget, Offer};
-use ringwork_core::internal::capacity::size_text;
-use ringwork_core::module::store::Fullness;
+use ringwork_core::internal::capacity::{Fullness, size_text};
 use ringwork_core::mutant::{Mutant, planted};
 
 /// Refuses more data of this kind if the disk has no room for it.
