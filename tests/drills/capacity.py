@@ -392,6 +392,8 @@ def aside(volumes: Volumes) -> None:
 
     def write_alone_and_return(path: str, after_seconds: float) -> None:
         settle(nodes)
+        # A new member records the age of its data a moment after its admission. Data without an age is not merged.
+        time.sleep(3)
         kill_all(others)
         wait_until("n4 takes a write alone", lambda: absent.ask("PUT", path, "only here", TEXT).ok, 60, 0.5)
         absent.stop()
