@@ -115,6 +115,30 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
           description: "Enlarge the disk, or join more nodes."
+      - alert: RingworkNoRoomForALoss
+        expr: ringwork_disk_shortfall_after_loss_bytes > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "If a member were lost, its data would not fit on {{ $labels.instance }}."
+          description: "Enlarge the disks, or join more nodes. Until then a lost member needs a replacement."
+      - alert: RingworkTransfersWaitForRoom
+        expr: ringwork_disk_refuses_transfers == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Transfers to {{ $labels.instance }} wait for room on its disk."
+          description: "Enlarge the disk, join more nodes, or call the change off with 'ringwork cluster cancel'."
+      - alert: RingworkDataSetAside
+        expr: ringwork_stores_set_aside > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has data from before its removal that is not in the cluster."
+          description: "Run 'ringwork doctor', which says why, and how to read that data."
       - alert: RingworkDiskDamaged
         expr: ringwork_store_damage_kept > 0
         labels:
