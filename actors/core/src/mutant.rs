@@ -323,6 +323,7 @@ pub fn planted(mutant: Mutant) -> bool {
         || matches!(mutant, Mutant::ReplayAcrossGap | Mutant::TrustCutJournal | Mutant::ForgetSyncedCommits)
         || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
         || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
+        || matches!(mutant, Mutant::PlanWithoutBytes | Mutant::TransferWithoutRoom)
     {
         return PLANTED.get() == Some(mutant);
     }
