@@ -8,6 +8,9 @@ filled    Another program fills one volume to the last byte. Its node restarts, 
 estimate  Compares what a plan says about each disk with what a join, a leave and a forced removal then take.
 refuse    A leave does not fit, and is refused. Another one fits until a disk fills, and is called off.
 aside     A node that alone has some writes is removed, and returns: once soon, and once after the tombstones' time.
+tight     A move fits with little to spare, and must end. A restore and a link do not fit, and must leave the reserve.
+index     A search index outlasts a disk that is filled to the last byte, and a new schema and a restart on a full disk.
+down      A node with entities leaves while another one is marked as down.
 
 The volumes are tmpfs in a mount namespace of the drill's own. With --ext4 they are images on loop devices, which needs root.
 """
@@ -94,6 +97,16 @@ def fill_to_the_last_byte(node: Node) -> Path:
             with contextlib.suppress(OSError):
                 while True:
                     file.write(bytes(size))
+    return other
+
+
+def free_bytes(node: Node) -> int:
+    return shutil.disk_usage(node.data.parent).free
+
+
+def leave_free(node: Node, wanted_bytes: int) -> Path:
+    other = node.data.parent / "other"
+    other.write_bytes(bytes(free_bytes(node) - wanted_bytes))
     return other
 
 
@@ -413,9 +426,109 @@ def aside(volumes: Volumes) -> None:
     require(others[0].ask("GET", "/buckets/b/keys/late").status == 404, "old data was merged")
 
     directory = next(path for path in (absent.data / "removed").iterdir() if not (path / "merged").exists())
+    moved = Path(shutil.copytree(directory, volumes.testbed.directory / "elsewhere"))
+    subprocess.run(["mount", "--bind", "-o", "ro", str(moved), str(moved)], check=True)
+    volumes.testbed.callback(subprocess.run, ["umount", "--lazy", str(moved)], check=True)
     salvaged = volumes.node("salvaged")
-    salvaged.start("--salvage", str(directory))
+    salvaged.start("--salvage", str(moved))
     wait_until("the write is salvaged", lambda: salvaged.ask("GET", "/buckets/b/keys/late").text == "only here", 60, 0.5)
+
+
+def tight(volumes: Volumes) -> None:
+    settings, reserve_bytes = ["cluster.ring_size=12"], volumes.size_mib * MIB // 8
+    nodes = [volumes.node(f"n{number}", settings) for number in (1, 2, 3)]
+    form(nodes)
+    first, data = nodes[0], begin(nodes, 64 * 1024)
+    data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 4)
+    moved_bytes = len(data.acknowledged["kv"]) * data.object_bytes
+
+    heir = volumes.node("n4", settings, first)
+    heir.start()
+    leave_free(heir, reserve_bytes + moved_bytes + moved_bytes // 8)
+    wait_until("the replacement is staged", lambda: first.attempt("cluster", "replace", "n3", "n4").returncode == 0, 60, 0.5)
+    first.commit(1)
+    wait_until("the move ends", lambda: not nodes[2].runs(), 120, 0.5)
+    wait_until("the heir takes writes", lambda: data.write(heir, "kv").ok and not is_full(heir), 60, 0.5)
+
+    backup = volumes.testbed.directory / "backup"
+    first.run("backup", str(backup))
+    fillings: dict[str, Callable[[Node], object]] = {
+        "restore": lambda node: node.launch("restore", str(backup), "--only", "module:kv", stderr=subprocess.DEVNULL),
+        "link": lambda node: first.run("replication", "add", "copy", node.url),
+    }
+    for name, fill in fillings.items():
+        target = volumes.node(name, settings)
+        target.start()
+        leave_free(target, reserve_bytes + reserve_bytes // 4)
+        time.sleep(1.5)
+        fill(target)
+
+        lowest_bytes, ends = free_bytes(target), time.monotonic() + 5
+        while time.monotonic() < ends:
+            lowest_bytes = min(lowest_bytes, free_bytes(target))
+            time.sleep(0.01)
+        print(f"  a {name} leaves at least {lowest_bytes / MIB:.1f} of the reserve's {reserve_bytes / MIB:.0f} MiB", flush=True)
+        require(lowest_bytes > reserve_bytes * 5 // 8, f"a {name} uses the reserve")
+        target.kill()
+
+
+def index(volumes: Volumes) -> None:
+    node = volumes.node("n1", ["cluster.ring_size=12", "quorum.n_val=1"])
+    node.start()
+    schema = volumes.testbed.directory / "schema.xml"
+    schema.write_text(node.run("search", "schema", "get", "_yz_default"))
+    node.run("search", "schema", "put", "own", str(schema))
+    node.run("search", "index", "create", "notes", "--schema", "own")
+
+    def add(first: int, query: str = "") -> None:
+        documents = [{"id": str(first + number), "body_t": os.urandom(2000).hex(" ", 5)} for number in range(50)]
+        node.must("POST", f"/solr/notes/update{query}", documents)
+
+    def finds(count: int) -> bool:
+        answer = node.ask("GET", "/solr/notes/select?q=*:*&rows=0")
+        return answer.ok and answer.json()["response"]["numFound"] == count
+
+    add(0, "?commit=true")
+    other = leave_free(node, volumes.size_mib * MIB // 5)
+    add(50)
+    fill_to_the_last_byte(node)
+    wait_until("the index has the last documents on a full disk", lambda: finds(100), 60, 0.2)
+
+    other.unlink()
+    leave_free(node, volumes.size_mib * MIB // 16)
+    schema.write_text(schema.read_text().replace("<field ", '<field name="extra" type="string"/><field ', 1))
+    node.run("search", "schema", "put", "own", str(schema))
+    wait_until("the new index waits", lambda: "building the search indexes waits" in node.log.read_text(), 60, 0.2)
+    node.kill()
+    node.start()
+    wait_until("the old index answers after a restart", lambda: finds(100), 30, 0.2)
+
+    other.unlink()
+    wait_until("the old index is deleted", lambda: len(list(node.data.glob("search/search/*"))) == 1, 60, 0.2)
+    require(finds(100), "the new index lacks documents")
+
+
+def down(volumes: Volumes) -> None:
+    nodes = [volumes.node(f"n{number}", ["cluster.ring_size=20"]) for number in range(1, 6)]
+    form(nodes)
+    *staying, leaver, absent = nodes
+    first, data = nodes[0], begin(nodes, 1024)
+    data.write_until(nodes, lambda: len(data.acknowledged["entity"]) >= 100)
+    settle(nodes)
+
+    absent.kill()
+    wait_until("n5 is marked as down", lambda: first.attempt("cluster", "down", "n5").returncode == 0, 60, 0.5)
+    leaver.run("cluster", "leave")
+    first.commit(1)
+    wait_until("n4 leaves", lambda: not leaver.runs(), 90, 0.5)
+    data.wait_for_reads(staying)
+    data.check(first)
+
+    absent.start()
+    settle([*staying, absent])
+    groups = first.json("/admin/entities")["groups"]
+    require(any("n5" in group["voters"] for group in groups) and all(len(group["voters"]) == 3 for group in groups), f"{groups}")
+    data.check(absent)
 
 
 SCENARIOS = {
@@ -424,6 +537,9 @@ SCENARIOS = {
     "estimate": (estimate, 1024),
     "refuse": (refuse, 256),
     "aside": (aside, 256),
+    "tight": (tight, 128),
+    "index": (index, 128),
+    "down": (down, 256),
 }
 
 

@@ -111,11 +111,16 @@ impl Position {
         is_known(|hash| self.seen.contains(hash), item)
     }
 
+    /// The same for a message of which only the id is left.
+    pub(crate) fn has_seen_id(&self, id: MessageId) -> bool {
+        self.seen.contains(&hash(&id))
+    }
+
     /// Whether a delete mark at this id may cover messages that the reader has not seen.
     pub(crate) fn lacks_through(&self, mark: MessageId) -> bool {
         // A reader often deletes up to the last message that it has read. But below a message from the future, others
         // go on arriving.
-        self.after < Some(mark) && (self.progress.has_seen_future || !self.seen.contains(&hash(&mark)))
+        self.after < Some(mark) && (self.progress.has_seen_future || !self.has_seen_id(mark))
     }
 
     /// Notes that the ids after this one have to be read again.

@@ -32,6 +32,7 @@ pub(crate) use replicas::{done, done_or_aborted, of_majority};
 pub use run::Runner;
 
 use crate::context::losses;
+use crate::context::refusal::refusal_outside;
 use crate::partition::messages::{Lost, ReplyTo};
 use crate::partition::remote::Ask;
 use crate::partition::sealed_read::HINTS_MOVED;
@@ -41,7 +42,6 @@ use local_read::LocalRead;
 use read::ReadGather;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
-use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::internal::losses::ranges_of;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
@@ -281,10 +281,7 @@ impl<V: Vnode> Service<V> {
     fn not_serving(&self) -> Option<Refusal> {
         let node = &self.0.node;
         if node.is_outside() || node.is_forming() {
-            let why = format!(
-                "this node waits to be taken into a cluster; '{PROGRAM} cluster status' says how far it is"
-            );
-            return Some(Refusal::Unavailable(why));
+            return Some(refusal_outside());
         }
         node.is_stopping().then_some(Refusal::Stopping)
     }

@@ -104,6 +104,7 @@ impl AppState {
             && !self.core.is_stopping()
             && !self.core.is_outside()
             && !self.core.is_forming()
+            && !self.core.metadata.is_awaited()
             && !access::is_locked(self)
             && !self.core.is_disk_hung()
     }

@@ -112,6 +112,20 @@ impl NodeIndex {
         }
     }
 
+    /// The schema for which the index in a directory was made, if it has a commit.
+    #[doc(hidden)]
+    pub fn stored_schema(directory: &Path) -> Option<String> {
+        let payload = Index::open_in_dir(directory).ok()?.load_metas().ok()?.payload?;
+        serde_json::from_str::<Payload>(&payload).ok().map(|payload| payload.schema)
+    }
+
+    /// Whether a write has found the disk full since the index was opened. An error then does not mean damage: the
+    /// index can be opened again at its last commit.
+    #[doc(hidden)]
+    pub fn has_lacked_room(&self) -> bool {
+        self.files.as_ref().is_some_and(WriterFiles::has_lacked_room)
+    }
+
     /// `searched` is the same index as searches read it.
     fn over(
         index: Index,
@@ -161,6 +175,18 @@ impl NodeIndex {
     /// The slots as they are now. A search must take its searcher first, so that they have all of its fields.
     pub(crate) fn slots(&self) -> Arc<Slots> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Drops the changes since the last commit and their files, so that the index can be opened again.
+    #[doc(hidden)]
+    pub fn abandon_changes(&self) {
+        let mut writing = self.writing();
+        writing.writer = None;
+        if let Ok(writer) = self.writer(&mut writing) {
+            // The next commit tries it again.
+            let _ = writer.garbage_collect_files().wait();
+        }
+        writing.writer = None;
     }
 
     /// Checks the files if a search has failed since the last call. A damaged index has to be built again.

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use tantivy::directory::error::{DeleteError, LockError, OpenDirectoryError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
-    DirectoryLock, FileHandle, Lock, MmapDirectory, OwnedBytes, WatchCallback, WatchHandle, WritePtr,
+    AntiCallToken, DirectoryLock, FileHandle, Lock, MmapDirectory, OwnedBytes, TerminatingWrite,
+    WatchCallback, WatchHandle, WritePtr,
 };
 use tantivy::{Directory, HasLen};
 
@@ -26,6 +27,7 @@ pub(crate) struct WriterFiles {
     files: MmapDirectory,
     is_open: Arc<RwLock<bool>>,
     is_changed: Arc<AtomicBool>,
+    lack_of_room: LackOfRoom,
 }
 
 impl WriterFiles {
@@ -36,6 +38,7 @@ impl WriterFiles {
             files: MmapDirectory::open(directory)?,
             is_open,
             is_changed,
+            lack_of_room: LackOfRoom::default(),
         })
     }
 
@@ -47,6 +50,11 @@ impl WriterFiles {
     /// Whether the list of the index's parts may have changed since the last call.
     pub(crate) fn take_changed(&self) -> bool {
         self.is_changed.swap(false, Ordering::AcqRel)
+    }
+
+    /// Whether a write has found the disk full. Tantivy hands on only the text of an error in one of its threads.
+    pub(crate) fn has_lacked_room(&self) -> bool {
+        self.lack_of_room.0.load(Ordering::Acquire)
     }
 
     /// Keeps the files open for one change of the directory.
@@ -79,7 +87,12 @@ impl Directory for WriterFiles {
 
     fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
         let _open = self.changing().map_err(|error| OpenWriteError::wrap_io_error(error, path.to_owned()))?;
-        self.files.open_write(path)
+        let file = self.files.open_write(path).inspect_err(|error| {
+            if let OpenWriteError::IoError { io_error, .. } = error {
+                self.lack_of_room.note(io_error);
+            }
+        })?;
+        Ok(WritePtr::new(Box::new(WatchedFile(file.into_parts().0, self.lack_of_room.clone()))))
     }
 
     fn atomic_read(&self, path: &Path) -> Result<Vec<u8>, OpenReadError> {
@@ -88,22 +101,55 @@ impl Directory for WriterFiles {
 
     fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let _open = self.changing()?;
-        self.files.atomic_write(path, data)?;
+        self.files.atomic_write(path, data).inspect_err(|error| self.lack_of_room.note(error))?;
         self.is_changed.store(true, Ordering::Release);
         Ok(())
     }
 
     fn sync_directory(&self) -> io::Result<()> {
-        self.files.sync_directory()
+        self.files.sync_directory().inspect_err(|error| self.lack_of_room.note(error))
     }
 
     fn acquire_lock(&self, lock: &Lock) -> Result<DirectoryLock, LockError> {
         let _open = self.changing().map_err(LockError::wrap_io_error)?;
-        self.files.acquire_lock(lock)
+        self.files.acquire_lock(lock).inspect_err(|error| {
+            if let LockError::IoError(error) = error {
+                self.lack_of_room.note(error);
+            }
+        })
     }
 
     fn watch(&self, callback: WatchCallback) -> tantivy::Result<WatchHandle> {
         self.files.watch(callback)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct LackOfRoom(Arc<AtomicBool>);
+
+impl LackOfRoom {
+    fn note(&self, error: &io::Error) {
+        let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        self.0.fetch_or(is_full, Ordering::AcqRel);
+    }
+}
+
+/// A file that is being written, and notes a full disk.
+struct WatchedFile(Box<dyn TerminatingWrite + Send + Sync>, LackOfRoom);
+
+impl io::Write for WatchedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect_err(|error| self.1.note(error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush().inspect_err(|error| self.1.note(error))
+    }
+}
+
+impl TerminatingWrite for WatchedFile {
+    fn terminate_ref(&mut self, token: AntiCallToken) -> io::Result<()> {
+        self.0.terminate_ref(token).inspect_err(|error| self.1.note(error))
     }
 }
 

@@ -106,7 +106,9 @@ fn replace<T: Serialize>(path: &Path, kind: Kind, version: u16, value: &T) -> Re
     if path.exists() {
         // With a hard link, there is always a file under the real name.
         let _ = fs::remove_file(&previous);
-        fs::hard_link(path, &previous).map_err(io_error(&previous))?;
+        // On tmpfs a link needs an inode. The new version matters more than a copy of the old one.
+        let unless_full = |error| if is_disk_full(&error) { Ok(()) } else { Err(error) };
+        fs::hard_link(path, &previous).or_else(unless_full).map_err(io_error(&previous))?;
     }
     fs::rename(&next, path).map_err(io_error(path))?;
     let directory = path.parent().unwrap_or(Path::new("."));

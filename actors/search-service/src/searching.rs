@@ -384,7 +384,7 @@ impl NodeSearch {
 fn not_ready() -> SearchFailure {
     let why = format!(
         "no node can search all documents now: a node has just started or joined, or the index is being built; \
-         '{PROGRAM} search status' shows how far it is"
+         '{PROGRAM} search status' shows how far it is, and '{PROGRAM} doctor' whether it waits for room on a disk"
     );
     SearchFailure::Unavailable(why)
 }

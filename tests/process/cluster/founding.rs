@@ -74,6 +74,30 @@ fn a_node_that_waits_for_its_seed_changes_no_metadata() {
     }
 }
 
+#[test]
+fn a_node_that_joins_never_says_that_an_index_or_a_bucket_type_is_unknown() {
+    let directory = tempfile::tempdir().unwrap();
+    let seed_address = own_address();
+    let seed = Launch::new(&directory.path().join("n1")).named("n1").at(own_address(), seed_address);
+    let mut first = seed.attempt().unwrap();
+    assert_eq!(first.ask("PUT", "/search/index/books", "{}").status, 204);
+    assert!(first.run(&["bucket-type", "create", "t", "--activate"]).status.success());
+    first.kill();
+
+    // The seed returns while the joiner is being asked.
+    let mut joiner = Launch::new(&directory.path().join("n2")).named("n2").join(seed_address).spawn();
+    assert_eq!(joiner.wait_until_answers("/health/live"), None, "{}", joiner.log());
+    let _first = seed.spawn();
+    wait_until("the joiner serves", || {
+        let statuses = ["/solr/books/get?id=1", "/types/t/props"].repeat(50).into_iter().map(|path| {
+            let answer = joiner.ask("GET", path, "");
+            assert!([200, 503].contains(&answer.status), "{path}: {answer:?}");
+            answer.status
+        });
+        statuses.max() == Some(200)
+    });
+}
+
 /// After a power outage, the first node in the seed list starts before the others, with an empty disk.
 #[test]
 fn a_node_that_founded_a_cluster_alone_joins_the_old_one_with_its_data() {

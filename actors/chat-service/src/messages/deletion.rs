@@ -6,12 +6,14 @@ use futures_util::future::try_join_all;
 use ringwork_chat::limits::PAGE_MESSAGES_MAX;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, MessageId, PageQuery};
 use ringwork_cluster::request::ReadResult;
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::limits::{CLOCK_AHEAD_MS_MAX, CLOCK_DIFFERENCE_MS_MAX};
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{Refusal, Verdict};
 use ringwork_http::front::input::Query;
 use ringwork_http::front::{AppState, Problem};
+use std::sync::Arc;
 
 const TOMBSTONES_IN_FLIGHT_MAX: u16 = 100;
 /// The clocks of nodes differ, and what they know of each other is a moment old.
@@ -136,10 +138,25 @@ async fn delete_ahead(
             "too few replicas are up to find all messages whose ids are in the future; delete again to make sure",
         ));
     }
+
+    // Such an id does not say when its message was sent, so no mark can cover it without covering later sends.
+    if let Some(member) = unreachable_member(state) {
+        return Err(Problem::unknown(format!(
+            "node {member} cannot be reached, and may have further messages whose ids are in the future. The others \
+             are deleted; delete again when it is back, or in five minutes"
+        )));
+    }
     match receipt(user, through) {
         Some(receipt) => merge_deletion(state, user, receipt, bounds).await,
         None => Ok(()),
     }
+}
+
+/// A member that may be taking writes behind a network partition.
+fn unreachable_member(state: &AppState) -> Option<Arc<str>> {
+    let view = state.core.ring.load();
+    let mut members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+    members.find(|(node, _)| view.availability(*node) != Availability::Up).map(|(node, _)| view.name(node))
 }
 
 /// Pages count tombstones like messages. Returns the position that follows the last real message before `before`.

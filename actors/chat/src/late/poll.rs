@@ -200,6 +200,9 @@ struct Search {
     is_partial: bool,
     /// Whether any row was for something else than a repair.
     has_news: bool,
+    /// The replicas that have answered, and those with a row for a message that was deleted before the reader got it.
+    answered: Replicas,
+    with_deleted: Replicas,
 }
 
 impl Poll {
@@ -255,6 +258,8 @@ impl Poll {
                 has_more: true,
                 is_partial: false,
                 has_news: false,
+                answered: 0,
+                with_deleted: 0,
             })
         });
     }
@@ -319,6 +324,7 @@ impl Poll {
             };
             self.reader.position.progress.set_arrival(replica, after);
             search.has_more |= more;
+            search.answered |= 1 << replica;
 
             for row in rows {
                 let arrival = row.arrival;
@@ -339,6 +345,8 @@ impl Poll {
         let LateRow { id, message, .. } = row;
         let position = &mut self.reader.position;
         if Some(id) <= self.page.mark {
+            let is_known = position.progress.take_shown(id).is_some() || position.has_seen_id(id);
+            search.with_deleted |= if is_known || Some(id) > position.passed() { 0 } else { replicas };
             return true;
         }
 
@@ -369,13 +377,15 @@ impl Poll {
     pub fn finish(self, mut is_due: impl FnMut(&SharedItem) -> bool) -> Polled {
         let Self { reader: Reader { mut position, minds_gaps, .. }, wanted, quorum, page, notes, search } =
             self;
-        let mut deleted_through = page.mark.filter(|mark| minds_gaps && position.lacks_through(*mark));
+        let mark = page.mark.filter(|_| minds_gaps);
+        let is_before_mark = mark.is_some_and(|mark| position.lacks_through(mark));
 
         let mut room = Room::of(wanted.limit, PageBounds::default());
         let mut late = Vec::new();
         let mut has_more = false;
         let mut is_behind = false;
         let mut has_all_rows = true;
+        let mut has_missed_late = false;
         if let Some(search) = search {
             // From a majority on, the replicas vouch for a message, and the cursor need not remember it.
             let needed = if position.progress.is_weak { search.replicas } else { search.replicas / 2 + 1 };
@@ -384,6 +394,10 @@ impl Poll {
                     position.progress.note_shown(id, replicas);
                 }
             }
+
+            // If a majority has no such row, it was only that of a repair.
+            let without_deleted = search.answered & !search.with_deleted;
+            has_missed_late = search.with_deleted != 0 && (without_deleted.count_ones() as usize) < needed;
 
             has_more = search.has_more;
             is_behind = search.has_more && (search.has_news || !search.found.is_empty());
@@ -397,9 +411,7 @@ impl Poll {
         let late_count = late.len();
         let mut resume = None;
         let mut items = late;
-        if is_behind {
-            deleted_through = None;
-        } else {
+        if !is_behind {
             let is_degraded = quorum == Quorum::Degraded;
             if is_degraded {
                 resume = Some(position.rewound().unwrap_or_else(|| position.clone()));
@@ -425,7 +437,7 @@ impl Poll {
             items,
             late_count,
             more: has_more,
-            deleted_through,
+            deleted_through: mark.filter(|_| has_missed_late || is_before_mark && !is_behind),
             plain_position: position.as_id().filter(|_| has_all_rows),
             resume: resume.or_else(|| position.rewound()),
             reader: Reader::resumed(position),

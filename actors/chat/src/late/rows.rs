@@ -207,7 +207,8 @@ impl Chat {
     }
 
     /// Removes a user's first late rows while their messages are deleted, as far as the budget allows. Returns whether
-    /// some are left. Later rows stay, so that a reader's row is missing only if all earlier ones are.
+    /// some are left. Later rows stay, so that a reader's row is missing only if all earlier ones are. The last row of
+    /// a deleted message stays too: a reader who has not taken it learns that it has missed something.
     pub(crate) fn remove_late_rows(
         &mut self,
         user: &str,
@@ -222,8 +223,9 @@ impl Chat {
         let all = layout::late_range(user, Arrival::default());
         visit_rows(&self.store, &all, Direction::Ascending, &mut |arrival, id| {
             deleted.extend((id <= mark).then_some(arrival));
-            if id <= mark && deleted.len() <= *budget { Flow::Continue(()) } else { Flow::Break(()) }
+            if id <= mark && deleted.len() <= *budget + 1 { Flow::Continue(()) } else { Flow::Break(()) }
         })?;
+        deleted.pop();
 
         let are_left = deleted.len() > *budget;
         deleted.truncate(*budget);

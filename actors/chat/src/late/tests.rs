@@ -182,13 +182,35 @@ fn a_reader_behind_the_mark_is_told_once_and_late_rows_go_with_their_messages() 
     let mut reader = Reader::at_start();
     replicas.send(&[0, 1, 2]);
     replicas.ids(&mut reader, &[0, 1]);
-    replicas.store(id_at(1), &[0, 1, 2]);
+    (1..4).for_each(|time_ms| replicas.store(id_at(time_ms), &[0, 1, 2]));
 
     let unseen = replicas.send(&[0, 1, 2]);
     (0..3).for_each(|replica| _ = replicas.at(replica).merge(mark(USER, unseen)));
     assert_eq!(replicas.poll(&mut reader, &[0, 1], 100).deleted_through, Some(unseen));
     assert_eq!(replicas.poll(&mut reader, &[0, 1], 100).deleted_through, None);
-    assert_eq!(replicas.at(0).rows().len(), 1, "only the mark is left");
+    assert_eq!(replicas.at(0).rows().len(), 2, "only the mark and the last late row are left");
+}
+
+#[test]
+fn a_reader_beyond_the_mark_is_told_of_a_late_message_that_was_deleted_unread() {
+    // A row at one replica, which the other two contradict, is that of a repair.
+    for (holders, is_read, is_gap) in
+        [(&[0, 1][..], false, true), (&[0, 1], true, false), (&[0], false, false)]
+    {
+        let mut replicas = Replicas::new();
+        let mut reader = Reader::at_start();
+        replicas.send(&[0, 1, 2]);
+        replicas.ids(&mut reader, &[0, 1]);
+
+        (1..4).for_each(|time_ms| replicas.store(id_at(time_ms), holders));
+        if is_read {
+            assert_eq!(replicas.ids(&mut reader, &[0, 1, 2]).len(), 3);
+        }
+        (0..3).for_each(|replica| _ = replicas.at(replica).merge(mark(USER, id_at(4))));
+
+        let told = [(); 2].map(|()| replicas.poll(&mut reader, &[0, 1, 2], 100).deleted_through);
+        assert_eq!(told, [is_gap.then(|| id_at(4)), None], "{holders:?}, {is_read}");
+    }
 }
 
 #[test]

@@ -101,7 +101,14 @@ impl MetadataManager {
             file.as_ref().is_some_and(|file| !file.exists()) && metadata.namespaces().next().is_some();
         let kept = if lacks_file { !metadata.stamp() } else { metadata.stamp() };
 
+        // The last run may have ended between a join and the arrival of the metadata.
         let state = node.ring.load().state().clone();
+        let others = Vec::from_iter(waited_for(&state).into_iter().filter(|member| *member != node.id));
+        let has_heard = others.is_empty() || others.iter().any(|member| metadata.said(*member).is_some());
+        if !has_heard && !node.metadata.is_in_doubt() {
+            node.metadata.await_from(state.cluster());
+        }
+
         let waiting = Vec::new();
         let mut manager = Self {
             node,
@@ -141,7 +148,7 @@ impl MetadataManager {
         if self.metadata.cluster() != self.state.cluster() {
             let before = std::mem::replace(&mut self.metadata, Metadata::new(self.state.cluster()));
             self.life = self.metadata.begin_life(self.node.id, self.life.begun);
-            self.node.metadata.set_confirmed(false);
+            debug_assert!(!self.node.metadata.is_confirmed(), "the ring manager has announced the cluster");
             if self.node.founding.join_data() {
                 let was_secured = self.certificates.as_ref().is_some_and(|own| own.is_required());
                 let left_out = self.metadata.take_over(&carry_over(before, was_secured), self.life);
@@ -232,17 +239,7 @@ impl MetadataManager {
         let kept_metadata = metadata.clone();
         // Changes that are requested while this one is written wait for the next write.
         let served = std::mem::take(&mut self.waiting);
-        let write = async move {
-            loop {
-                let file = file.clone();
-                let metadata = metadata.clone();
-                match node.spawner.on_pool_for(move || file::keep(&file, &metadata)).await {
-                    Ok(result) if !result.as_ref().is_err_and(|error| error.is_disk_full()) => return result,
-                    // The pool or the disk is full, but the metadata has to be written.
-                    _ => tokio::time::sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
+        let write = async move { node.write_when_room(move || file::keep(&file, &metadata)).await };
 
         ctx.spawn(write.into_actor(self).map(move |result, manager, ctx| {
             debug_assert!(manager.keeping, "metadata writes must not overlap");

@@ -242,23 +242,13 @@ impl RingManager {
             let node = self.node.clone();
             let services = self.services.clone();
             async move {
-                loop {
-                    let file = file.clone();
-                    let state = state.clone();
-                    match node.spawner.on_pool_for(move || file::keep(&file, &state)).await {
-                        Ok(Ok(())) => {
-                            // This must come before the new state takes effect, in which this node holds these
-                            // partitions.
-                            for partition in come {
-                                switch::take_over(&node, &services, partition).await;
-                            }
-                            return Ok(());
-                        }
-                        Ok(Err(error)) if !error.is_disk_full() => return Err(error),
-                        // The pool or the disk is full, but the state has to be written.
-                        _ => tokio::time::sleep(Duration::from_millis(20)).await,
-                    }
+                node.write_when_room(move || file::keep(&file, &state)).await?;
+
+                // This must come before the new state takes effect, in which this node holds these partitions.
+                for partition in come {
+                    switch::take_over(&node, &services, partition).await;
                 }
+                Ok::<(), FileError>(())
             }
         };
 
@@ -392,6 +382,9 @@ impl RingManager {
         let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
         let view =
             RingView::new(me, state.clone(), &availability, incomplete).after_doubts(self.completeness_epoch);
+        if state.cluster() != before.state().cluster() {
+            self.node.metadata.await_from(state.cluster());
+        }
         self.node.ring.store(Arc::new(view));
         self.release_requests(&before);
 

@@ -6,6 +6,7 @@ use ringwork_core::internal::capacity::{DiskReport, Fullness, shortfall_after_lo
 use ringwork_core::internal::integrity::Scrubbing;
 use ringwork_core::module::store::{KeyspaceId, Space};
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_platform::files::FileError;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use ringwork_store::groups::is_of_groups;
@@ -18,9 +19,12 @@ const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// A sender repeats a refused offer within this time.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(30);
 /// The free space is measured after each such amount, so smaller writes need no check of their own.
-const LARGE_WRITE_BYTES: usize = 1024 * 1024;
+pub(crate) const LARGE_WRITE_BYTES: usize = 1024 * 1024;
 /// With this much room, no write is too large.
 const AMPLE_BYTES: u64 = 2 * 1024 * 1024 * 1024;
+
+/// The first and the longest pause between two attempts to write one of the node's own files.
+const WRITE_PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 type SizeCheck = Box<dyn Fn() -> u64 + Send>;
 
@@ -100,6 +104,29 @@ impl NodeCore {
             let (name, size) = (&self.name, size_text(bytes as u64));
             Refusal::Unavailable(format!("the disk of node {name} has no room for a write of {size}"))
         })
+    }
+
+    /// Writes a file without which the node cannot follow its cluster. On a full disk it waits for room, with backoff.
+    pub(crate) async fn write_when_room(
+        &self,
+        write: impl FnOnce() -> Result<(), FileError> + Clone + Send + 'static,
+    ) -> Result<(), FileError> {
+        let (first_pause, pause_max) = WRITE_PAUSES;
+        let mut pause = first_pause;
+        loop {
+            match self.spawner.on_pool_for(write.clone()).await {
+                Ok(Err(error)) if error.is_disk_full() => {
+                    if pause == first_pause {
+                        tracing::error!(%error, "a change of the cluster waits for room on the disk");
+                    }
+                    pause = (pause * 2).min(pause_max);
+                }
+                Ok(written) => return written,
+                // The pool is busy.
+                Err(_) => {}
+            }
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// Whether a partition has missed writes, and may fetch them although the disk is nearly full.

@@ -14,10 +14,12 @@ use exchange::Awaited;
 use futures_util::future::{BoxFuture, join};
 use lease::Lease;
 use ringwork_core::cluster::metadata::{At, Metadata};
+use ringwork_core::ids::ClusterId;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_platform::locks::locked;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -50,6 +52,8 @@ pub struct PublishedMetadata {
     settings: OnceLock<RunTimeSettings>,
     origin: Origin,
     confirmed: AtomicBool,
+    /// The cluster that this node has entered, until its metadata has arrived. `confirmed` changes under this lock.
+    awaited: Mutex<Option<ClusterId>>,
     is_being_stored: AtomicBool,
     pub(super) record: PublishedRecord,
 }
@@ -65,6 +69,7 @@ impl PublishedMetadata {
             settings: OnceLock::new(),
             origin,
             confirmed: AtomicBool::new(false),
+            awaited: Mutex::new(None),
             is_being_stored: AtomicBool::new(false),
         }
     }
@@ -100,8 +105,25 @@ impl PublishedMetadata {
         self.origin == Origin::Rebuild && !self.is_confirmed()
     }
 
+    /// Whether this node has entered a cluster, and does not have its metadata yet. It would take the cluster's bucket
+    /// types, indexes and settings for absent.
+    #[doc(hidden)]
+    pub fn is_awaited(&self) -> bool {
+        !self.is_confirmed() && locked(&self.awaited).is_some()
+    }
+
+    /// Notes that this node enters a cluster. Must be called before requests can see that cluster's ring.
+    pub(crate) fn await_from(&self, cluster: ClusterId) {
+        let mut awaited = locked(&self.awaited);
+        *awaited = Some(cluster);
+        self.confirmed.store(false, Ordering::Release);
+    }
+
+    /// Sets whether the published metadata is confirmed. That of a cluster which this node has left never is.
     pub(crate) fn set_confirmed(&self, confirmed: bool) {
-        self.confirmed.store(confirmed, Ordering::Release);
+        let mut awaited = locked(&self.awaited);
+        awaited.take_if(|cluster| confirmed && *cluster == self.current().cluster());
+        self.confirmed.store(confirmed && awaited.is_none(), Ordering::Release);
     }
 
     /// Subscribes to changes that are on disk. Of several changes in a row, a subscriber may see only the last.

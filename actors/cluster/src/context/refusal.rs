@@ -1,7 +1,17 @@
 //! The error of a change to the cluster or its metadata.
 
 use ringwork_core::cluster::metadata::EntryRefusal;
+use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::routing::quorum::Refusal;
 use serde::{Deserialize, Serialize};
+
+/// What a node that is in no cluster yet answers to clients.
+#[doc(hidden)]
+pub fn refusal_outside() -> Refusal {
+    Refusal::Unavailable(format!(
+        "this node waits to be taken into a cluster; '{PROGRAM} cluster status' says how far it is"
+    ))
+}
 
 /// A refused request. Nothing was changed. The text says why, and what to do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]

@@ -333,6 +333,10 @@ impl Times {
             .filter(|theirs| theirs.cluster == cluster)
             .ok_or("it is not known to be of this cluster")?;
 
+        if theirs.own_ms.is_none() {
+            return Err("it does not say how old it is, so deleted data could return".to_owned());
+        }
+
         let tenths = if node.link_directory().sources.is_empty() { 9 } else { 1 };
         let is_young = Self::change(node, |state| {
             let Some(kept) = state.kept.on_disk else { return true };

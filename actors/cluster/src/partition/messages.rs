@@ -1,6 +1,7 @@
 //! Requests to vnode actors and their replies. This module ensures that every request is answered exactly once: a reply
 //! handle that is dropped without an answer sends one itself. It knows no actors.
 
+use crate::context::disk::LARGE_WRITE_BYTES;
 use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::ClusterId;
@@ -84,13 +85,18 @@ impl<V: Vnode> Task<V> {
                 !items.iter().all(V::Item::is_deletion) && !node.may_repair_on_full_disk(partition)
             }
         };
-        let largest_bytes = || match self {
+        let added_bytes = || match self {
             Self::Read(_) | Self::Page(_) => 0,
             Self::Run(command) => V::payload_bytes(command),
             Self::Merge(item) => item.bytes_about(),
+            Self::MergeMany(items) if adds_data() => {
+                // Restores and links send to many partitions at once, so the batches in the queue count too.
+                node.storage.waiting().1.min(LARGE_WRITE_BYTES)
+                    + items.iter().map(V::Item::bytes_about).sum::<usize>()
+            }
             Self::MergeMany(items) => items.iter().map(V::Item::bytes_about).max().unwrap_or(0),
         };
-        node.without_space(true, adds_data).or_else(|| node.without_room_for(largest_bytes))
+        node.without_space(true, adds_data).or_else(|| node.without_room_for(added_bytes))
     }
 }
 

@@ -459,6 +459,9 @@ impl GroupWorker {
         if has_other_target || has_other_preferences {
             self.place_groups(state);
         }
+        if (self.is_tick_due || has_other_target) && self.preferences.may_need_substitutes() {
+            self.place_substitutes(state);
+        }
         if self.is_tick_due {
             self.groups
                 .retain(|_, it| it.replica.is_some() || it.is_copying || it.intended.contains(&node.id));

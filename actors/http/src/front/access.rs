@@ -12,6 +12,7 @@ use actix_web::http::Method;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::{HttpMessage, HttpRequest, web};
 use ringwork_cluster::context::metadata::catch_up;
+use ringwork_cluster::context::refusal::refusal_outside;
 use ringwork_core::cluster::membership::Status;
 use ringwork_net::certificates::Role;
 use ringwork_net::revocation::Shown;
@@ -63,6 +64,16 @@ pub fn is_locked(state: &AppState) -> bool {
         return metadata.is_being_stored() && security.is_required() && state.core.is_disk_hung();
     }
     metadata.is_lost() || has_certificate() && (metadata.is_in_doubt() || !security.is_required())
+}
+
+/// The refusal for requests to modules while the node lacks the metadata of its cluster. Their answer could be that an
+/// index does not exist, or they could write with the wrong properties.
+pub(super) fn without_metadata(state: &AppState) -> Option<Problem> {
+    if state.core.metadata.is_confirmed() {
+        return None;
+    }
+    let outside = state.core.is_outside().then(|| Problem::refused(&refusal_outside()));
+    outside.or_else(|| state.core.metadata.is_awaited().then(Problem::starting))
 }
 
 /// Whether a certificate has lost its rights: it is revoked, or of a node that is no member.
@@ -123,10 +134,14 @@ pub(super) async fn check(
     if is_public(request) {
         return Ok(());
     }
+    // It arrives a moment after a join, and may say that a login is required.
+    if state.core.metadata.is_awaited() && !is_for_operators(request) {
+        Box::pin(wait_confirmed(state)).await;
+    }
     if let Some(visitors) = state.security.visitors()
         && Box::pin(guest::admit(state, visitors, request, exchange)).await?
     {
-        return Ok(());
+        return without_metadata(state).map_or(Ok(()), Err);
     }
 
     let (security, metadata) = (&state.security, &state.core.metadata);
@@ -160,7 +175,7 @@ pub(super) async fn check(
     if !metadata.is_confirmed() && (changes_security || !state.core.is_outside() && changes_cluster()) {
         return Err(Problem::unconfirmed());
     }
-    Ok(())
+    without_metadata(state).filter(|_| !is_for_operators(request)).map_or(Ok(()), Err)
 }
 
 /// [`check`] for a plain request, on a node whose metadata is confirmed. It sets the request's user. With false,

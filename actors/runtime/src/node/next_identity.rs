@@ -12,7 +12,7 @@ use ringwork_platform::files::{self, io_error};
 use ringwork_store::start_error::StartError;
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// It has the [`Predecessor`].
 const SUCCESSOR_FILE: &str = "successor";
@@ -21,6 +21,8 @@ const REMOVED_FILE: &str = "was-removed";
 const FILE_VERSION: u16 = 1;
 /// It has a directory for each removed node. That may have the only copy of some writes; see [`super::set_aside`].
 pub(super) const KEPT_DIRECTORY: &str = "removed";
+/// It marks such a directory, wherever that is moved.
+const SET_ASIDE_FILE: &str = "set-aside";
 
 /// The files of the cluster of one node that each new node begins as.
 const OF_FIRST_CLUSTER: [&str; 4] = ["ring", "ring.previous", "metadata", "metadata.previous"];
@@ -71,6 +73,17 @@ pub(super) fn prepared(directory: &Path) -> Result<(), StartError> {
 /// Whether an earlier node of this directory was removed from a cluster.
 pub(super) fn has_been_removed(directory: &Path) -> bool {
     directory.join(KEPT_DIRECTORY).is_dir()
+}
+
+/// Whether a directory has the files of a removed node. Earlier releases have left no marker.
+pub(super) fn is_set_aside(directory: &Path) -> bool {
+    let is_in_place = |path: PathBuf| path.parent().is_some_and(|parent| parent.ends_with(KEPT_DIRECTORY));
+    directory.join(SET_ASIDE_FILE).exists() || directory.canonicalize().is_ok_and(is_in_place)
+}
+
+/// Leaves the marker in such a directory. Without it, the directory is still known while it stays in its place.
+pub(super) fn mark_as_set_aside(directory: &Path) {
+    let _ = File::options().create(true).append(true).open(directory.join(SET_ASIDE_FILE));
 }
 
 fn set_aside(directory: &Path, kept: &Path) -> Result<(), StartError> {

@@ -2,7 +2,7 @@
 //! directory, or in the store that a removed node has left. The usual commands then export or back up that data. The
 //! data in the other directory is not changed.
 
-use super::next_identity::KEPT_DIRECTORY;
+use super::next_identity::is_set_aside;
 use crate::node::{DataLocation, NodeOptions};
 use ringwork_cluster::cluster::{metadata_manager, ring_manager};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -20,13 +20,15 @@ use std::path::{Path, PathBuf};
 pub(super) const FILE: &str = "salvaged";
 /// The namespaces of the metadata without which objects and documents cannot be read begin like this.
 const DEFINITIONS: [&str; 2] = ["kv-", "search-"];
+/// In the new data directory, while it is filled: a copy of the removed node's store.
+const COPY_DIRECTORY: &str = "store.salvaging";
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// What was found in the other directory.
 pub(super) struct Salvage {
     trees: Vec<(KeyspaceId, PathBuf)>,
-    /// The store of a removed node.
-    former: Option<DiskStore>,
+    /// The copy of a removed node's store, and its directory.
+    former: Option<(DiskStore, PathBuf)>,
     definitions: Metadata,
 }
 
@@ -43,13 +45,8 @@ impl Salvage {
         }
 
         let trees = kept::trees(&source.join("store"));
-        let parent = source.canonicalize().ok().and_then(|path| Some(path.parent()?.file_name()?.to_owned()));
-        let options_of_former = DiskOptions { directory: source.join("store"), cache_bytes: CACHE_BYTES };
-        let former = parent
-            .filter(|parent| parent == KEPT_DIRECTORY)
-            .map(|_| DiskStore::open_damaged(&options_of_former, true, 0, |_| Ok::<(), StartError>(())))
-            .transpose()?;
-        if trees.is_empty() && former.is_none() {
+        let is_of_removed_node = is_set_aside(source);
+        if trees.is_empty() && !is_of_removed_node {
             return Err(refused(
                 "no tables were set aside there; name the data directory that has store.damaged, or a directory in \
                  its 'removed'. A single node sets tables aside at its start with --accept-loss",
@@ -62,6 +59,7 @@ impl Salvage {
         fs::create_dir_all(target)
             .and_then(|()| File::create(target.join(FILE))?.sync_all())
             .map_err(io_error(target))?;
+        let former = is_of_removed_node.then(|| open_copy(source, target)).transpose()?;
         options.ring_size = state.size();
         let definitions = metadata.only(|name| DEFINITIONS.iter().any(|prefix| name.starts_with(prefix)));
         Ok(Self { trees, former, definitions })
@@ -75,8 +73,13 @@ impl Salvage {
         node: NodeId,
         now_ms: u64,
     ) -> Result<(), StartError> {
-        let rows = match &self.former {
-            Some(former) => kept::load_store(former, store)?,
+        let rows = match self.former {
+            Some((former, directory)) => {
+                let loaded = kept::load_store(&former, store);
+                drop(former);
+                fs::remove_dir_all(&directory).map_err(io_error(&directory))?;
+                loaded?
+            }
             None => kept::load(self.trees, store)?,
         };
         metadata.take_over(&self.definitions, metadata.begin_life(node, HybridTime::at_ms(now_ms)));
@@ -86,4 +89,25 @@ impl Salvage {
         );
         Ok(())
     }
+}
+
+/// Opening a store writes to it. The original may be on a full or read-only disk, or be in use.
+fn open_copy(source: &Path, target: &Path) -> Result<(DiskStore, PathBuf), StartError> {
+    let (original, directory) = (source.join("store"), target.join(COPY_DIRECTORY));
+    let _ = fs::remove_dir_all(&directory);
+    kept::copy_store(&original, &directory).map_err(|error| {
+        let _ = fs::remove_dir_all(&directory);
+        StartError::Mismatch(format!(
+            "--salvage: cannot copy {} to {}: {error}",
+            original.display(),
+            directory.display()
+        ))
+    })?;
+
+    let options = DiskOptions { directory: directory.clone(), cache_bytes: CACHE_BYTES };
+    let store = DiskStore::open_damaged(&options, true, 0, |findings| {
+        findings.text().inspect(|damage| tracing::warn!(damage, "not all of the store can be salvaged"));
+        Ok::<(), StartError>(())
+    })?;
+    Ok((store, directory))
 }

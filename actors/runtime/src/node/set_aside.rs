@@ -2,7 +2,7 @@
 //! their data into the cluster where no deleted data can return that way, and reports the others. Files that are merged
 //! are deleted only when the disk needs their room.
 
-use super::next_identity::KEPT_DIRECTORY;
+use super::next_identity::{KEPT_DIRECTORY, mark_as_set_aside};
 use ringwork_cluster::backup::former::{self, NotMerged};
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::partition::hosted::Services;
@@ -34,6 +34,7 @@ pub(super) fn start(node: &Arc<NodeCore>, services: &Services, data_directory: &
     let entries = fs::read_dir(data_directory.join(KEPT_DIRECTORY)).into_iter().flatten().flatten();
     let with_store = entries.map(|entry| entry.path()).filter(|path| has_store(&path.join("store")));
     let former = |directory: PathBuf| {
+        mark_as_set_aside(&directory);
         let obstacle = Some(NotMerged::Later("the node is in no cluster yet".to_owned()));
         Former { bytes: kept::bytes_below(&directory), directory, opened: None, obstacle }
     };

@@ -2,9 +2,11 @@
 //! applies changes, reads documents that an index lacks, and commits. Changes are confirmed to the vnodes only after
 //! the commit, so none are missed if the node is killed.
 
+mod versions;
+
 use super::attempt::thread_cpu_time;
-use super::{Indexes, OpenIndex, Version, version};
-use crate::sources::{Entry, Source, Wanted};
+use super::{Indexes, OpenIndex, Version};
+use crate::sources::{Entry, Source};
 use futures_util::future::join_all;
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::request::Service;
@@ -20,14 +22,13 @@ use ringwork_index::NodeIndex;
 use ringwork_index::node_index::{IndexError, Notes};
 use ringwork_platform::time::{Clock, Moment};
 use ringwork_search::placement::feeding;
-use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::Hasher;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use versions::directory_name;
 
 /// Log filters name the program, not this crate.
 const LOG_TARGET: &str = "ringwork::services::search::indexing::follower";
@@ -55,8 +56,9 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// What a commit of deletes may write.
 const COMMIT_BYTES: u64 = 256 * 1024;
-/// The pause before an index that has failed is built again.
-const BROKEN_FOR: Duration = Duration::from_secs(10);
+/// The longest pause after a commit that has found no room, and the most of the ballast that the next one asks for.
+const NO_ROOM_PAUSE_MAX: Duration = Duration::from_secs(60);
+const COMMIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The task that keeps the indexes of one source up to date.
 pub(super) struct Follower<S: Source> {
@@ -85,6 +87,8 @@ pub(super) struct Follower<S: Source> {
     scrub_passes: u64,
     /// Whether missing documents are not read for lack of room.
     is_paused: bool,
+    /// The rounds in a row that have found the disk full.
+    rounds_without_room: u32,
     /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -116,6 +120,7 @@ impl<S: Source> Follower<S> {
             compactions: 0,
             scrub_passes: 1,
             is_paused: false,
+            rounds_without_room: 0,
             waiting,
         }
     }
@@ -160,11 +165,55 @@ impl<S: Source> Follower<S> {
             let are_built = self.reading.is_empty() && self.caught_up.len() == self.feeds.len();
             self.indexes.are_built.store(are_built, Ordering::Relaxed);
 
-            if let Err(error) = round {
-                tracing::warn!(target: LOG_TARGET, %error, "an index is opened again");
-                self.start_again();
-                tokio::time::sleep(LOOK_EVERY).await;
+            match round {
+                Ok(()) => self.rounds_without_room = 0,
+                Err(error) if self.has_lacked_room() => self.wait_for_room(&error).await,
+                Err(error) => {
+                    tracing::warn!(target: LOG_TARGET, %error, "an index is opened again");
+                    self.start_again();
+                    tokio::time::sleep(LOOK_EVERY).await;
+                }
             }
+        }
+    }
+
+    fn has_lacked_room(&self) -> bool {
+        self.indexes.all().values().any(|open| open.index.has_lacked_room())
+    }
+
+    /// Goes back to the last commits, and pauses with backoff. The indexes lack changes, so other nodes answer meanwhile.
+    async fn wait_for_room(&mut self, error: &IndexError) {
+        if self.rounds_without_room == 0 {
+            tracing::warn!(target: LOG_TARGET, %error, "changes to the search indexes wait for room on the disk");
+        }
+        let failed = self.indexes.change(std::mem::take);
+        failed.into_values().for_each(|open| open.index.abandon_changes());
+        self.indexes.are_built.store(false, Ordering::Relaxed);
+        self.start_again();
+
+        // The first attempts follow quickly, because each one asks for more of the ballast.
+        let pause = GATHER.saturating_mul(1 << self.rounds_without_room.min(16)).min(NO_ROOM_PAUSE_MAX);
+        let ends = self.core.clock.moment() + pause;
+        self.rounds_without_room = self.rounds_without_room.saturating_add(1);
+        let was_full = self.core.disk_fullness() >= Fullness::Full;
+        let has_got_room = |core: &NodeCore| was_full && core.disk_fullness() < Fullness::Full;
+
+        while self.core.clock.moment() < ends && !has_got_room(&self.core) && !self.core.is_stopping() {
+            self.answer_waiting();
+            if let Ok(Some(refresh)) =
+                tokio::time::timeout(pause.min(LOOK_EVERY), self.refreshes.recv()).await
+            {
+                self.waiting.push(refresh);
+            }
+        }
+    }
+
+    /// Releases some of the ballast if the disk is full: twice as much for each commit that has failed.
+    fn make_room_for_commit(&self) {
+        let is_full = self.rounds_without_room > 0 || self.core.disk_fullness() >= Fullness::Full;
+        if let Some(space) = self.core.store.space().filter(|_| is_full) {
+            let wanted = (0..=self.rounds_without_room.min(16)).map(|rounds| COMMIT_BYTES << rounds);
+            wanted.take_while(|bytes| *bytes <= COMMIT_BYTES_MAX).for_each(|bytes| space.make_room(bytes));
         }
     }
 
@@ -190,9 +239,14 @@ impl<S: Source> Follower<S> {
     }
 
     /// Handles the result of work on one index. If it has failed, the index is deleted, and built again later. Other
-    /// nodes answer for it meanwhile, and the other indexes go on. Only if it cannot be deleted does the error remain.
+    /// nodes answer for it meanwhile, and the other indexes go on. The error remains if the index cannot be deleted, or
+    /// has only found the disk full.
     fn isolate(&mut self, version: &Version, result: Result<(), IndexError>) -> Result<(), IndexError> {
         let Err(error) = result else { return Ok(()) };
+        if self.indexes.all().get(version).is_some_and(|open| open.index.has_lacked_room()) {
+            return Err(error);
+        }
+
         tracing::warn!(target: LOG_TARGET, %error, index = version.0, "an index has failed; it will be built again");
         drop(self.indexes.change(|all| all.remove(version)));
         self.broken.insert(version.clone(), self.core.clock.moment());
@@ -271,69 +325,6 @@ impl<S: Source> Follower<S> {
         }
         self.is_paused = pauses;
         pauses
-    }
-
-    /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
-    fn open_and_close(&mut self) -> Result<(), IndexError> {
-        let metadata = self.core.metadata.current();
-        let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.copies())
-            .into_iter()
-            .map(|(name, wanted)| (version(&name, &wanted.schema), wanted))
-            .collect();
-        let mut is_changed = false;
-        self.broken.retain(|_, since| self.begun < *since + BROKEN_FOR);
-        for (version, Wanted { schema, incarnation }) in &wanted {
-            let is_open =
-                self.indexes.all().get(version).is_some_and(|open| open.incarnation == *incarnation);
-            if is_open || self.broken.contains_key(version) {
-                continue;
-            }
-            // Close an earlier index of this name first: it has other documents but uses the same files.
-            self.indexes.change(|all| all.remove(version));
-            let place =
-                self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
-            let size = self.core.ring.load().size();
-            let open = NodeIndex::open(place.as_deref(), schema)
-                .and_then(|(index, notes)| OpenIndex::new(index, notes, *incarnation, size));
-            let opened = open.map(|open| drop(self.indexes.change(|all| all.insert(version.clone(), open))));
-            self.isolate(version, opened)?;
-            // The new index also lacks the keys that were already read for the others.
-            self.reading.clear();
-            is_changed = true;
-        }
-        self.indexes.change(|all| {
-            // The incarnation and ready partitions of each index's current version.
-            let present: BTreeMap<String, (u64, BTreeSet<Partition>)> = wanted
-                .keys()
-                .filter_map(|version| Some((version, all.get(version)?)))
-                .map(|((name, _), open)| (name.clone(), (open.incarnation, open.ready.clone())))
-                .collect();
-            all.retain(|version, open| {
-                open.is_current = wanted.contains_key(version);
-                let still_answers = |(incarnation, ready): &(u64, BTreeSet<Partition>)| {
-                    *incarnation == open.incarnation && !open.ready.is_subset(ready)
-                };
-                let is_kept = open.is_current || present.get(&version.0).is_some_and(still_answers);
-                is_changed |= !is_kept;
-                is_kept
-            });
-        });
-        if is_changed {
-            self.remove_leftovers();
-        }
-        Ok(())
-    }
-
-    /// Removes the files of indexes that are no longer open.
-    fn remove_leftovers(&self) {
-        let Some(directory) = &self.indexes.directory else { return };
-        let kept: BTreeSet<String> = self.indexes.all().keys().map(directory_name).collect();
-        for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-            if !entry.file_name().to_str().is_some_and(|name| kept.contains(name)) {
-                // On failure, the next change retries.
-                let _ = std::fs::remove_dir_all(entry.path());
-            }
-        }
     }
 
     /// Begins or resumes the feeds of the vnodes that have documents for this node's indexes.
@@ -513,8 +504,8 @@ impl<S: Source> Follower<S> {
         };
         let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
         for (version, index, notes, is_idle) in all {
-            if index.is_dirty() && self.core.disk_fullness() >= Fullness::Full {
-                self.core.store.space().inspect(|space| space.make_room(COMMIT_BYTES));
+            if index.is_dirty() || self.rounds_without_room > 0 {
+                self.make_room_for_commit();
             }
             let checked = if verifies { index.verify() } else { index.check() };
             let committed = checked.and_then(|()| index.commit(&notes));
@@ -582,13 +573,6 @@ fn time_for_reading(clock: Clock) -> impl Fn() -> bool {
         let passed = clock.moment().saturating_sub(begun);
         passed > READ_FOR_MAX || passed > READ_FOR && thread_cpu_time() >= cpu_ends
     }
-}
-
-/// The name of an index's directory. It is a hash, because bucket names can contain characters invalid in file names.
-fn directory_name((name, schema): &Version) -> String {
-    let mut hasher = SipHasher13::new();
-    hasher.write(name.as_bytes());
-    format!("{:016x}{schema:016x}", hasher.finish())
 }
 
 /// Whether an index has read all documents of a feed.

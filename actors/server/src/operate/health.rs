@@ -106,6 +106,9 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
             (false, true) => "waiting to be taken into a cluster by one of its seeds",
             _ if is_leaving => "leaving the cluster",
             _ if state.core.is_forming() => "waiting for cluster.expected_nodes to form the cluster",
+            _ if state.core.metadata.is_awaited() => {
+                "waiting for the settings of the cluster that it has joined"
+            }
             _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",
             _ if is_blocked => "a method blocks one of its workers; 'doctor' names it",
             _ if is_revoked => "the certificate of this node is revoked",

@@ -24,7 +24,8 @@ pub(super) const EXTENSION: &str = "wal";
 pub(super) const OLDEST_FILE: &str = "oldest-journal";
 /// Has the sequence number of the last record that was synced.
 pub(super) const SYNCED_FILE: &str = "synced-commit";
-/// The next journal is begun at this size. A file has it from the start, which makes writes and syncs cheaper.
+/// The next journal is begun at this size, or earlier on a small disk. A file has this length from the start, which
+/// makes writes and syncs cheaper.
 pub(super) const JOURNAL_BYTES: u64 = 32 * 1024 * 1024;
 const HEAD_BYTES: usize = 16;
 /// Where the salt is in a record: it is the key of the first entry.

@@ -11,6 +11,7 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store,
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The size of a commit of [`load`].
 const BATCH_BYTES: usize = 1024 * 1024;
@@ -64,6 +65,36 @@ fn link(path: &Path, into: &Path) -> io::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Copies a store, so that it can be opened without a change to the original. Fails if that changes meanwhile.
+#[doc(hidden)]
+pub fn copy_store(from: &Path, to: &Path) -> io::Result<()> {
+    let before = files_below(from)?;
+    for (path, _) in &before {
+        let copy = to.join(path.strip_prefix(from).map_err(io::Error::other)?);
+        if path.is_dir() {
+            fs::create_dir_all(copy)?
+        } else {
+            copy_sparse(path, &copy).map_err(io::Error::other)?
+        }
+    }
+
+    let changed = || io::Error::other("the store has changed while it was read; try again, or stop its node");
+    if files_below(from)? == before { Ok(()) } else { Err(changed()) }
+}
+
+/// A directory and all that is in it, parents first, each with the time of its last change.
+fn files_below(path: &Path) -> io::Result<Vec<(PathBuf, SystemTime)>> {
+    let found = path.metadata()?;
+    let mut all = vec![(path.to_owned(), found.modified()?)];
+    if found.is_dir() {
+        for entry in fs::read_dir(path)? {
+            all.extend(files_below(&entry?.path())?);
+        }
+    }
+    all.sort();
+    Ok(all)
 }
 
 pub(super) fn count(store: &Path) -> u64 {

@@ -3,7 +3,6 @@
 //! rewritten for that reason. On a disk that is nearly full, it frees whatever it can.
 
 use super::catalog::is_disk_full;
-use super::commit_log::JOURNAL_BYTES;
 use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
 use super::layers::guarded;
@@ -195,9 +194,10 @@ impl Space for Upkeep {
     }
 
     fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64) {
-        // The buffers need room on the disk twice: in the journals, and while they are flushed.
-        let of_disk = Some(self.usage().disk_bytes / 16).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        self.shared.writer.state().pace.limit(unflushed_bytes_max.min(of_disk));
+        // The buffers need room on the disk twice: in the journals, and while they are flushed. A journal is freed
+        // only as a whole, so on a small disk it must be small too.
+        let of_disk = Some(self.usage().disk_bytes / 64).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        self.shared.writer.limit(unflushed_bytes_max.min(of_disk), of_disk);
         self.shared.writer.room.measure(false, |figures| figures.free_bytes_min = free_bytes_min);
     }
 
@@ -256,7 +256,7 @@ impl Shared {
     }
 
     /// Replaces the journals by tables, which are smaller. A journal is freed only when all its rows are flushed, so
-    /// nothing is begun that does not fit. If not all fit, those of the oldest journal may.
+    /// nothing is begun that does not fit. If not all fit, the journals go one by one, and each makes room for the next.
     fn free_journals(&self) -> Result<(), StoreError> {
         let writer = &self.writer;
         let has_room_for = |keyspaces: &[Arc<DiskKeyspace>], freed_bytes: u64| {
@@ -266,20 +266,23 @@ impl Shared {
             let access = if needed_bytes <= freed_bytes { Access::BallastToo } else { Access::FreeSpace };
             writer.room.grant(needed_bytes, access).is_some()
         };
-        if has_room_for(&writer.keyspaces(), u64::MAX) {
-            return self.flush_all();
-        }
 
-        let state = writer.state();
-        let slots =
-            state.pace.oldest_needed().map(|journal| state.pace.slots_needing(journal)).unwrap_or_default();
-        let oldest = Vec::from_iter(slots.into_iter().filter_map(|slot| state.keyspaces[slot].clone()));
-        drop(state);
-        if !has_room_for(&oldest, JOURNAL_BYTES) {
-            return Err(writer.no_room("flushing"));
+        for journal in writer.journals() {
+            if has_room_for(&writer.keyspaces(), u64::MAX) {
+                return self.flush_all();
+            }
+
+            let state = writer.state();
+            let slots = state.pace.slots_needing(journal);
+            let oldest = Vec::from_iter(slots.into_iter().filter_map(|slot| state.keyspaces[slot].clone()));
+            drop(state);
+            if !has_room_for(&oldest, writer.allocated_journal_bytes()) {
+                return Err(writer.no_room("flushing"));
+            }
+            oldest.iter().try_for_each(|keyspace| writer.flush(keyspace))?;
+            writer.remove_flushed_journals()?;
         }
-        oldest.iter().try_for_each(|keyspace| writer.flush(keyspace))?;
-        writer.remove_flushed_journals()
+        Ok(())
     }
 }
 

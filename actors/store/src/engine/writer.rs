@@ -26,6 +26,7 @@ use ringwork_platform::files::NumberFile;
 use ringwork_platform::locks::locked;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -35,6 +36,8 @@ use std::time::Duration;
 
 /// If a flush or a commit waits, and no flush or merge ends for this long, the store is stuck.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+/// Each journal begins with the names of all keyspaces, and costs some syncs.
+const JOURNAL_BYTES_MIN: u64 = 1024 * 1024;
 const MEASURED_EVERY_BYTES: u64 = 1024 * 1024;
 /// The engine cannot list more than 255 tables that wait for a merge.
 const UNMERGED_TABLES_LIMIT: usize = 200;
@@ -68,6 +71,8 @@ pub(super) struct Writer {
 /// What changes between two commits.
 pub(super) struct State {
     journal: Journal,
+    /// The size at which the next journal is begun.
+    journal_bytes_max: u64,
     record: Record,
     /// By slot. A slot is used only once.
     pub(super) keyspaces: Vec<Option<Arc<DiskKeyspace>>>,
@@ -92,7 +97,7 @@ impl State {
     }
 
     pub(super) fn is_journal_full(&self) -> bool {
-        self.journal.bytes >= JOURNAL_BYTES
+        self.journal.bytes >= self.journal_bytes_max
     }
 }
 
@@ -121,6 +126,7 @@ impl Writer {
         let listed = Mutex::new(all().map(|keyspace| (keyspace.slot, keyspace.clone())).collect());
         let state = State {
             journal,
+            journal_bytes_max: JOURNAL_BYTES,
             record: Record::default(),
             slots: all().map(|keyspace| (keyspace.name.clone(), keyspace.slot)).collect(),
             unmerged: all().filter(|keyspace| keyspace.tree().is_some()).map(|it| it.slot).collect(),
@@ -397,8 +403,21 @@ impl Writer {
     /// The size of the journals, if each was ended at the usual size.
     pub(super) fn journal_bytes(&self) -> u64 {
         let oldest = locked(&self.oldest_journal);
-        let journal = &self.state().journal;
-        (journal.number - *oldest) * JOURNAL_BYTES + journal.bytes
+        let state = self.state();
+        (state.journal.number - *oldest) * state.journal_bytes_max + state.journal.bytes
+    }
+
+    /// The numbers of the journals.
+    pub(super) fn journals(&self) -> RangeInclusive<u64> {
+        let oldest = locked(&self.oldest_journal);
+        *oldest..=self.state().journal.number
+    }
+
+    /// Lowers the size of all buffers above which they are flushed, and that of a journal.
+    pub(super) fn limit(&self, unflushed_bytes_max: u64, journal_bytes_max: u64) {
+        let mut state = self.state();
+        state.pace.limit(unflushed_bytes_max);
+        state.journal_bytes_max = journal_bytes_max.clamp(JOURNAL_BYTES_MIN, JOURNAL_BYTES);
     }
 
     /// A journal that is still needed, and was removed, replaced or cut while the store is open.

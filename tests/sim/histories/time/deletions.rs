@@ -11,7 +11,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::internal::shorten_removals;
 use ringwork_core::module::testing::Draw;
 use ringwork_sim::faults::between;
-use ringwork_sim::service::{Clients, Later};
+use ringwork_sim::service::{Clients, Items, Later};
 use ringwork_sim::workload::service_with;
 use ringwork_sim::world::{self, Report, World};
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ trait Forgetful: 'static {
     /// Longer than a tombstone lasts in a healthy cluster.
     const REST: Duration;
     const FAULTS: u64;
+    /// What the text of a stored item contains if it has a value. The other modules remove all that a deletion hides.
+    const WITH_VALUE: Option<&str> = None;
 
     fn config() -> <Self::Module as Vnode>::Config;
     /// Each returns whether it is acknowledged.
@@ -87,7 +89,13 @@ impl<F: Forgetful> Clients for Deletions<F> {
             if !faults.had_wrong_clock.get() {
                 sleep(F::REST).await;
                 let needed = fates.values().filter(|fate| **fate != Fate::Deleted).count();
-                until(&world, "the tombstones have expired", || stored_keys(&world) <= needed).await;
+                let have_expired = || match (stored_keys(&world), F::WITH_VALUE) {
+                    (stored, Some(value)) => {
+                        stored.values().flat_map(BTreeMap::values).all(|it| it.contains(value))
+                    }
+                    (stored, None) => stored.len() <= needed,
+                };
+                until(&world, "the tombstones have expired", have_expired).await;
                 check_reads::<F>(&world, &fates).await;
             }
         })
@@ -154,8 +162,8 @@ async fn check_reads<F: Forgetful>(world: &World, fates: &BTreeMap<String, Fate>
     }
 }
 
-/// The number of keys of which any replica has a value or a tombstone.
-fn stored_keys(world: &World) -> usize {
+/// The keys of which any replica has a value or a tombstone.
+fn stored_keys(world: &World) -> Items {
     let mut keys = BTreeMap::new();
     for machine in &world.machines {
         let Some(core) = machine.core() else { continue };
@@ -164,13 +172,15 @@ fn stored_keys(world: &World) -> usize {
             keys.extend(world.around.service.items(&machine.disk.memory, partition, live.number));
         }
     }
-    keys.len()
+    keys
 }
 
 impl Forgetful for Kv {
     type Module = Self;
     const REST: Duration = Duration::from_secs(40);
     const FAULTS: u64 = 2;
+    /// A value that a delete has not seen loses by its time, and stays as a sibling that no read shows.
+    const WITH_VALUE: Option<&str> = Some("deleted: false");
 
     fn config() -> KvConfig {
         KvConfig { tombstone_keep: KEPT, sweep_interval: Duration::from_secs(2), ..KvConfig::default() }

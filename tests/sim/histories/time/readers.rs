@@ -200,13 +200,17 @@ impl Run {
         self.senders.set(self.senders.get() - 1);
     }
 
-    /// Each log gets a message from a client that is ahead, is deleted through it, and then gets another message.
+    /// Each log gets two messages from a client that is ahead, is deleted through the second, and then gets another.
     async fn delete_ahead(&self, world: &World) {
         let mut draw = world.draw();
         let mut logs = Vec::new();
         while !self.faults.are_over.get() && self.retention != SHORT_RETENTION {
             sleep(between(&mut draw, 500, 4_000)).await;
             let user = format!("carol{}", world.now().as_millis());
+            let key = uuid(true_ms(world) + 190_000, 0);
+            if self.call(world, &mut draw, send(&user, 0, Some(key))).await.is_none() {
+                continue;
+            }
             let key = uuid(true_ms(world) + 200_000, 0);
             let Some((_, ahead)) = self.call(world, &mut draw, send(&user, 0, Some(key))).await else {
                 continue;

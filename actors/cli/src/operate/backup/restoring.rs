@@ -220,7 +220,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         .await
         .map_err(|error| {
             CliError::Failed(format!(
-                "{error}. The restore is not finished; run it again when all nodes are up"
+                "{error}. The restore is not finished; run it again when all nodes are up and have room"
             ))
         })?;
     }

@@ -16,6 +16,7 @@ use crate::raft::message::{Config, Members, Position, Record, ReplicaId};
 use crate::store::disk::{GroupId, Table, entry_key, record_key, rows_id};
 use crate::store::rows;
 use ringwork_cluster::context::entity_hooks;
+use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::Generation;
 use ringwork_core::knobs;
 use ringwork_core::module::store::KeyspaceId;
@@ -155,6 +156,33 @@ impl GroupWorker {
             }
         }
         round.dropped.extend(unused.map(|generation| (group, generation)));
+    }
+
+    /// Only a replica knows whether its group needs a substitute.
+    pub(super) fn place_substitutes(&mut self, state: &ClusterState) {
+        for (&id, group) in &mut self.groups {
+            let Some(replica) = &group.replica else { continue };
+            let before = group.intended.clone();
+            self.preferences.substitute(&mut group.intended, state, id, replica.config());
+            self.due.extend((group.intended != before).then_some(id));
+        }
+    }
+
+    /// Takes an invitation as the word that the group needs a substitute, if this node would be the one.
+    pub(super) fn offer_as_substitute(&mut self, id: GroupId) {
+        if usize::from(id) >= self.local.caller.likely_layout().count {
+            return;
+        }
+
+        let view = self.local.node.ring.load_full();
+        let mut intended = self.preferences.intended(&self.local, view.state(), id);
+        let me = self.local.node.id;
+        if !intended.contains(&me) {
+            self.preferences.substitute(&mut intended, view.state(), id, &Config::default());
+            if intended.contains(&me) {
+                self.hosted(id).intended = intended;
+            }
+        }
     }
 
     /// No leader tells a replica that it was removed, and none tells a node that a group has no replicas left.

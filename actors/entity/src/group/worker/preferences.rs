@@ -1,10 +1,11 @@
 //! What decides about the voters and leaders of groups, besides the ring.
 
 use crate::group::node_state::NodeState;
+use crate::raft::message::Config;
 use crate::store::disk::GroupId;
 use crate::store::locations::Locations;
 use crate::store::placement;
-use ringwork_core::cluster::membership::ClusterState;
+use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::NodeId;
 use std::cmp::Reverse;
@@ -19,6 +20,7 @@ pub(super) struct Preferences {
     metadata: Weak<Metadata>,
     locations: Arc<Locations>,
     pub(super) copies: usize,
+    marked_down: Vec<NodeId>,
 }
 
 impl Preferences {
@@ -28,6 +30,10 @@ impl Preferences {
             std::mem::replace(&mut self.locations, local.caller.locations(state)) != self.locations;
 
         has_changed |= std::mem::replace(&mut self.copies, local.copies()) != self.copies;
+
+        let marked_down = state.members().filter(|(_, member)| matches!(member.status(), Status::Down(_)));
+        let marked_down = Vec::from_iter(marked_down.map(|(node, _)| node));
+        has_changed |= std::mem::replace(&mut self.marked_down, marked_down) != self.marked_down;
 
         let metadata = local.node.metadata.current();
         if !std::ptr::eq(self.metadata.as_ptr(), &*metadata) {
@@ -44,5 +50,43 @@ impl Preferences {
         let mut intended = local.caller.likely_layout().intended(state, &self.locations, id, copies);
         intended.sort_by_key(|node| Reverse(self.versions.get(node)));
         intended
+    }
+
+    /// Whether any member is marked as down.
+    pub(super) fn may_need_substitutes(&self) -> bool {
+        !self.marked_down.is_empty()
+    }
+
+    /// Replaces the intended nodes that are marked as down and are no voters yet, so that a leave does not wait for
+    /// them. A substitute has a replica already, or else is the next owner on the ring, in a further location if possible.
+    pub(super) fn substitute(
+        &self,
+        intended: &mut [NodeId],
+        state: &ClusterState,
+        id: GroupId,
+        config: &Config,
+    ) {
+        for place in 0..intended.len() {
+            let is_voter = |node| config.all().any(|(replica, at)| at == node && config.is_voter(replica));
+            if !self.marked_down.contains(&intended[place]) || is_voter(intended[place]) {
+                continue;
+            }
+
+            let location =
+                |node: NodeId| state.member(node).and_then(|member| member.location.value().clone());
+            let others = intended.iter().filter(|node| !self.marked_down.contains(node));
+            let taken = Vec::from_iter(others.filter_map(|node| location(*node)));
+            let owners = state.target().owners();
+            let (before, behind) = owners.split_at(usize::from(id) % owners.len());
+
+            let is_free =
+                |node: &NodeId| !intended.contains(node) && state.status(*node) == Some(Status::Valid);
+            let with_replica = config.all().map(|(_, node)| node).find(is_free);
+            let next = || {
+                let free = behind.iter().chain(before).copied().filter(is_free);
+                free.min_by_key(|node| location(*node).is_some_and(|location| taken.contains(&location)))
+            };
+            intended[place] = with_replica.or_else(next).unwrap_or(intended[place]);
+        }
     }
 }

@@ -194,10 +194,14 @@ impl GroupWorker {
     }
 
     fn receive(&mut self, node: NodeId, id: GroupId, message: Message, round: &mut Round) {
+        let is_invitation = matches!(message.body, Body::Invite);
+        if is_invitation && self.preferences.may_need_substitutes() {
+            self.offer_as_substitute(id);
+        }
+
         let Some(group) = self.groups.get_mut(&id) else { return round.answer_gone(node, id, &message) };
         self.due.insert(id);
 
-        let is_invitation = matches!(message.body, Body::Invite);
         if is_invitation && !group.intended.contains(&self.local.node.id) {
             return;
         }

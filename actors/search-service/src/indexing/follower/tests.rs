@@ -1,6 +1,8 @@
 //! Rounds of the follower, run one by one, with a source that makes a round end in the middle of a vnode.
 
 use super::*;
+use crate::indexing::version;
+use crate::sources::Wanted;
 use ringwork_chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::preflist::RingView;
