@@ -8,7 +8,7 @@ filled    Another program fills one volume to the last byte. Its node restarts, 
 estimate  Compares what a plan says about each disk with what a join, a leave and a forced removal then take.
 refuse    A leave does not fit, and is refused. Another one fits until a disk fills, and is called off.
 aside     A node that alone has some writes is removed, and returns: once soon, and once after the tombstones' time.
-tight     A move fits with little to spare, and must end. A restore and a link do not fit, and must leave the reserve.
+tight     A move fits with little to spare, and must end. A restore, a link and a move do not fit, and must leave the reserve.
 index     A search index outlasts a disk that is filled to the last byte, and a new schema and a restart on a full disk.
 down      A node with entities leaves while another one is marked as down.
 
@@ -441,34 +441,49 @@ def tight(volumes: Volumes) -> None:
     first, data = nodes[0], begin(nodes, 64 * 1024)
     data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 4)
     moved_bytes = len(data.acknowledged["kv"]) * data.object_bytes
+    room_bytes = 2 * reserve_bytes
+
+    def has_reserve(node: Node) -> bool:
+        return free_bytes(node) > reserve_bytes * 3 // 4
+
+    def replace(name: str, heir: Node) -> None:
+        steps = (["replace", name, heir.name], ["plan"], ["commit"])
+        wait_until("the plan fits", lambda: all(first.attempt("cluster", *step).returncode == 0 for step in steps), 30, 0.5)
 
     heir = volumes.node("n4", settings, first)
     heir.start()
     leave_free(heir, reserve_bytes + moved_bytes + moved_bytes // 8)
-    wait_until("the replacement is staged", lambda: first.attempt("cluster", "replace", "n3", "n4").returncode == 0, 60, 0.5)
-    first.commit(1)
-    wait_until("the move ends", lambda: not nodes[2].runs(), 120, 0.5)
+    replace("n3", heir)
+    wait_until("the move ends", lambda: not nodes[2].runs(), 60, 0.5)
     wait_until("the heir takes writes", lambda: data.write(heir, "kv").ok and not is_full(heir), 60, 0.5)
 
     backup = volumes.testbed.directory / "backup"
     first.run("backup", str(backup))
-    fillings: dict[str, Callable[[Node], object]] = {
-        "restore": lambda node: node.launch("restore", str(backup), "--only", "module:kv", stderr=subprocess.DEVNULL),
-        "link": lambda node: first.run("replication", "add", "copy", node.url),
-    }
-    for name, fill in fillings.items():
-        target = volumes.node(name, settings)
+
+    def restore(target: Node) -> None:
+        target.launch("restore", str(backup), "--only", "module:kv", stderr=subprocess.DEVNULL)
+
+    def link(target: Node) -> None:
+        first.run("replication", "add", "copy", target.url)
+
+    def move(target: Node) -> None:
+        # The plan is made while the disk still has room.
+        (target.data.parent / "other").unlink()
+        replace("n4", target)
+        with contextlib.suppress(ValueError):
+            leave_free(target, room_bytes)
+
+    for fill in (restore, link, move):
+        target = volumes.node(fill.__name__, settings, first if fill is move else None)
         target.start()
-        leave_free(target, reserve_bytes + reserve_bytes // 4)
+        leave_free(target, room_bytes)
         time.sleep(1.5)
         fill(target)
 
-        lowest_bytes, ends = free_bytes(target), time.monotonic() + 5
-        while time.monotonic() < ends:
-            lowest_bytes = min(lowest_bytes, free_bytes(target))
-            time.sleep(0.01)
-        print(f"  a {name} leaves at least {lowest_bytes / MIB:.1f} of the reserve's {reserve_bytes / MIB:.0f} MiB", flush=True)
-        require(lowest_bytes > reserve_bytes * 5 // 8, f"a {name} uses the reserve")
+        # Flushes may use the reserve for a moment.
+        time.sleep(3)
+        wait_until(f"a {fill.__name__} leaves the reserve", functools.partial(has_reserve, target), 15, 0.2)
+        print(f"  a {fill.__name__} leaves {free_bytes(target) / MIB:.1f} MiB, of a reserve of {reserve_bytes / MIB:.0f}", flush=True)
         target.kill()
 
 

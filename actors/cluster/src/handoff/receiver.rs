@@ -2,7 +2,7 @@
 //! syncs batches, and reports the result to that state machine. The handoff manager has already accepted the offer
 //! according to core's rule.
 
-use super::manager::room::check_room;
+use super::manager::room::check_room_for_batch;
 use super::manager::{HandoffContext, HandoffManager, ManagerMessage, SILENT_AT_MOST, now_and_then};
 use crate::cluster::ring_manager::RingMessage;
 use crate::context::handoff_monitor::{Direction, End, TransferLine};
@@ -290,7 +290,7 @@ async fn store(
     let rests = !matches!(batch.position, None | Some(Position::End));
     let items: Vec<_> = batch.each().collect();
     if !items.is_empty() {
-        check_room(node, mine.kind).inspect_err(|_| node.note_lack_of_room())?;
+        check_room_for_batch(node, mine.kind).await?;
     }
     let name = mine.services.get(usize::from(batch.stream));
     let service =

@@ -386,6 +386,30 @@ mod tests {
     use ringwork_core::module::store::{KeyspaceId, Store, Write};
 
     #[test]
+    fn a_flush_that_is_undone_keeps_its_rows_below_the_later_ones() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        let tree = store.open(&KeyspaceId::Node).unwrap().slot;
+        let keyspace = store.writer().keyspace(&KeyspaceId::Node.to_string()).unwrap();
+        let write = |key: &'static str, value: Option<&'static str>| {
+            store.commit(&mut vec![Write { tree, key: key.into(), value: value.map(Into::into) }]).unwrap();
+        };
+
+        let keys = ["kept", "changed", "removed"];
+        keys.iter().for_each(|key| write(key, Some("old")));
+        keyspace.freeze();
+        write("changed", Some("new"));
+        write("removed", None);
+        keyspace.thaw();
+
+        let read = || keys.map(|key| keyspace.get(key.as_bytes()).unwrap());
+        assert_eq!(read(), [Some("old".into()), Some("new".into()), None]);
+        store.flush(&KeyspaceId::Node);
+        assert_eq!(read(), [Some("old".into()), Some("new".into()), None]);
+    }
+
+    #[test]
     fn many_searches_sort_only_visible_rows() {
         let directory = tempfile::tempdir().unwrap();
         let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 1 << 20 };

@@ -195,9 +195,9 @@ impl Space for Upkeep {
 
     fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64) {
         // The buffers need room on the disk twice: in the journals, and while they are flushed. A journal is freed
-        // only as a whole, so on a small disk it must be small too.
+        // only as a whole. So on a small disk both are small enough for the ballast.
         let of_disk = Some(self.usage().disk_bytes / 64).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        self.shared.writer.limit(unflushed_bytes_max.min(of_disk), of_disk);
+        self.shared.writer.limit(unflushed_bytes_max.min(of_disk / 2), of_disk);
         self.shared.writer.room.measure(false, |figures| figures.free_bytes_min = free_bytes_min);
     }
 

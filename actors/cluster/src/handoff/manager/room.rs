@@ -16,6 +16,15 @@ pub(crate) fn check_room(node: &NodeCore, kind: Kind) -> Result<(), String> {
     Err(format!("the disk of {} is nearly full; the transfer goes on when it has room", node.name))
 }
 
+/// The same before a batch. Near the reserve it first waits for the queued writes, which the fullness does not show yet.
+pub(crate) async fn check_room_for_batch(node: &NodeCore, kind: Kind) -> Result<(), String> {
+    let queued_bytes_max = node.storage.limits().bytes_max as u64;
+    if node.store.space().is_some_and(|space| space.room_bytes() < 2 * queued_bytes_max) {
+        node.storage.barrier(false).await.map_err(|error| error.to_string())?;
+    }
+    check_room(node, kind).inspect_err(|_| node.note_lack_of_room())
+}
+
 impl HandoffManager {
     /// A partition is taken only if all of it fits. Several halves could fill the disk, and none would ever end.
     pub(super) fn admit(&self, offer: &Offer, into: MergeTarget) -> Result<(), String> {
