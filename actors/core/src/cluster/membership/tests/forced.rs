@@ -588,3 +588,22 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_member_that_exits_while_its_leave_is_called_off_stays_if_it_gets_a_partition_back() {
+    let mut at_claimant = three_members();
+    settle(&mut at_claimant);
+    at_claimant.stage_leave(id(2), id(0)).unwrap();
+    committed(&mut at_claimant, id(0));
+
+    let mut at_leaver = at_claimant.clone();
+    settle(&mut at_leaver);
+    assert!(at_leaver.exit_when_empty(id(2), false) && !at_leaver.stay_if_needed(id(2)));
+    at_claimant.call_off(id(0)).unwrap();
+
+    let mut state = joined(&at_claimant, &at_leaver);
+    settle(&mut state);
+    assert!(!held(&state, 2).is_empty());
+    state.stay_if_needed(id(2));
+    assert_eq!(state.status(id(2)), Some(Status::Valid));
+}
