@@ -27,6 +27,7 @@ pub mod node_calls;
 pub mod node_core;
 #[doc(hidden)]
 pub mod quarantine;
+pub mod reachability;
 pub mod receipts;
 pub mod refusal;
 pub mod repair_monitor;

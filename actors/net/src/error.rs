@@ -66,7 +66,7 @@ pub enum LinkError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialError {
-    /// The address cannot be resolved or does not answer.
+    /// The address is invalid, or does not answer.
     #[error("{address} cannot be reached: {source}; is the node running, and is this its cluster address?")]
     Unreachable {
         /// The address.
@@ -125,6 +125,16 @@ pub enum DialError {
         /// The address.
         address: String,
         /// The problem.
+        why: String,
+    },
+    /// The host name cannot be resolved.
+    #[error(
+        "{address} cannot be reached, because its name is not resolved: {why}; check the name and the DNS"
+    )]
+    Unresolved {
+        /// The address.
+        address: String,
+        /// The reason.
         why: String,
     },
 }

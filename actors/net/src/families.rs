@@ -83,6 +83,10 @@ pub const SAMPLED_VNODE: u16 = 26;
 #[doc(hidden)]
 pub const FORGOTTEN: u16 = 27;
 
+/// Tries whether large packets arrive: `reachability`. Allowed for guests. Releases that do not know it drop it.
+#[doc(hidden)]
+pub const PROBE: u16 = 28;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

@@ -3,7 +3,7 @@
 
 use super::error::DialError;
 use super::socket::{self, Socket, Transport};
-use super::tls;
+use super::{names, tls};
 use bytes::BytesMut;
 use ringwork_core::limits::HANDSHAKE_BYTES_MAX;
 use ringwork_core::wire::WireError;
@@ -67,7 +67,12 @@ pub(super) async fn dial(
         }
         _ => DialError::Unreachable { address: address.to_owned(), source },
     };
-    let connect = socket::connect(transport, address);
+
+    let resolved = match transport.is_tcp() {
+        true => names::resolve(address, hello.whom.is_some(), within).await?,
+        false => Vec::new(),
+    };
+    let connect = socket::connect(transport, address, &resolved);
     let mut socket = match timeout(within, connect).await {
         Ok(connected) => connected.map_err(unreachable)?,
         Err(_) => return Err(late("accept the connection")),

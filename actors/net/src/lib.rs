@@ -27,6 +27,7 @@ mod keepalive;
 pub mod latencies;
 mod link;
 mod listener;
+mod names;
 pub mod network;
 mod peer;
 pub mod peer_state;

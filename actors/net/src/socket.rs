@@ -58,6 +58,11 @@ impl Transport {
         }
     }
 
+    /// Whether its addresses are those of the operating system.
+    pub(super) fn is_tcp(&self) -> bool {
+        !matches!(self.0, Kind::Given(_))
+    }
+
     /// Whether connections without encryption are refused.
     pub(super) fn requires_certificates(&self) -> bool {
         self.certificates().is_some_and(|certificates| certificates.is_required())
@@ -130,33 +135,37 @@ pub(super) enum Acceptor {
     Given(Box<dyn GivenListener>),
 }
 
-async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+async fn connect_tcp(address: &[SocketAddr]) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     // Frames are combined before they are written, so waiting for more data would only add delay.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// Connects to `address`, a host and a port. A host name is resolved each time, and all its addresses are tried. The
-/// connection is encrypted if both sides have certificates.
-pub(super) async fn connect(transport: &Transport, address: &str) -> io::Result<Socket> {
+/// Connects to `address`, a host and a port. Over TCP, all that it is `resolved` to is tried. The connection is encrypted
+/// if both sides have certificates.
+pub(super) async fn connect(
+    transport: &Transport,
+    address: &str,
+    resolved: &[SocketAddr],
+) -> io::Result<Socket> {
     match &transport.0 {
-        Kind::Tcp => connect_tcp(address).await.map(Socket::Tcp),
+        Kind::Tcp => connect_tcp(resolved).await.map(Socket::Tcp),
         Kind::Secured { certificates, only } => {
             let only = *only || certificates.is_required();
             let Some(own) = certificates.current() else {
                 if only {
                     return Err(no_certificate(certificates));
                 }
-                return connect_tcp(address).await.map(Socket::Tcp);
+                return connect_tcp(resolved).await.map(Socket::Tcp);
             };
-            match Secured::connect(connect_tcp(address).await?, &own).await {
+            match Secured::connect(connect_tcp(resolved).await?, &own).await {
                 Ok(mut secured) => {
                     secured.watch_revocations(certificates).map(|()| Socket::Secured(Box::new(secured)))
                 }
                 // A node that has no certificate yet.
                 Err(error) if !only && tls::speaks_no_tls(&error) => {
-                    connect_tcp(address).await.map(Socket::Tcp)
+                    connect_tcp(resolved).await.map(Socket::Tcp)
                 }
                 Err(error) => Err(tls::explained(error)),
             }

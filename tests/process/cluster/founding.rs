@@ -79,7 +79,7 @@ fn a_node_that_joins_never_says_that_an_index_or_a_bucket_type_is_unknown() {
     let directory = tempfile::tempdir().unwrap();
     let seed_address = own_address();
     let seed = Launch::new(&directory.path().join("n1")).named("n1").at(own_address(), seed_address);
-    let mut first = seed.attempt().unwrap();
+    let first = seed.attempt().unwrap();
     assert_eq!(first.ask("PUT", "/search/index/books", "{}").status, 204);
     assert!(first.run(&["bucket-type", "create", "t", "--activate"]).status.success());
     first.kill();

@@ -9,6 +9,7 @@ mod cut;
 #[allow(dead_code)] // shared with tests/long
 mod disks;
 mod founding;
+mod half_broken;
 mod identities;
 mod late_copies;
 mod losses;

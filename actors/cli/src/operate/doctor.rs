@@ -20,6 +20,7 @@ use ringwork_server::command::table::{bytes, counted};
 use ringwork_server::operate::disk::DiskState;
 use ringwork_server::operate::overview::{Overview, Report};
 use ringwork_server::operate::replication;
+use ringwork_server::operate::safety::{NETWORK_PATH, NetworkProbe};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +130,15 @@ impl Findings {
         } else if versions.len() > 1 {
             let found = format!("the members have the versions {}", Vec::from_iter(versions).join(", "));
             self.add("members", false, found, "finish the upgrade");
+        }
+    }
+
+    fn check_network(&mut self, probe: NetworkProbe) {
+        // Both ends of a route may have found the same fault.
+        for found in BTreeSet::from_iter(probe.broken.into_iter().map(|route| route.text)) {
+            let advice =
+                "check cluster.advertise, the firewalls and the MTU; data cannot move between these nodes";
+            self.add("members", true, found, advice);
         }
     }
 
@@ -475,6 +485,14 @@ async fn failing_jobs(client: &NodeClient, overview: &Overview) -> Result<Failin
     understood(&client.get("/admin/outbox").await?, client.url())
 }
 
+/// A node of an earlier release does not have the route.
+async fn probe_network(client: &NodeClient) -> Result<NetworkProbe, CliError> {
+    match client.get(NETWORK_PATH).await {
+        Err(CliError::Refused { status: 404, .. }) => Ok(NetworkProbe::default()),
+        answer => understood(&answer?, client.url()),
+    }
+}
+
 /// A node finds out only after some seconds that a group has no leader, and never that none can be elected.
 async fn lost_groups(client: &NodeClient, overview: &Overview, safety: &Safety) -> Result<usize, CliError> {
     let all_answer = overview.reports.len() == overview.cluster.members.len() && overview.blocking.is_empty();
@@ -505,6 +523,7 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
 
     let mut findings = Findings(examine(&overview, &ring, &failing));
     findings.check_data(&safety, lost_groups);
+    findings.check_network(probe_network(&client).await?);
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     if arguments.production {

@@ -5,6 +5,7 @@ use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::plan_status::admitted;
 use crate::context::cluster_record::{Program, Record};
 use crate::context::node_core::NodeCore;
+use crate::context::reachability;
 use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Plan, Status};
@@ -110,6 +111,16 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
             }),
         );
     }
+
+    // Such a node can be up, through the connections that it has opened, but no partition would reach it.
+    let broken = reachability::to_joiners(node, admitted(state, plan).collect()).await;
+    let first_to_each = BTreeMap::from_iter(broken.iter().rev().map(|route| (&route.to, &route.text)));
+    objections.extend(first_to_each.into_iter().map(|(name, why)| {
+        format!(
+            "{name} cannot join: {why}. Check its cluster.advertise and the network; '{PROGRAM} cluster leave {name}' \
+             leaves it out"
+        )
+    }));
 
     // Only the data of running modules moves with a partition.
     let hands_over =

@@ -7,7 +7,7 @@ use crate::context::cluster_record::{self, Record};
 use crate::context::condition::{self, Condition};
 use crate::context::node_core::NodeCore;
 use crate::context::stability::admitted;
-use crate::context::{losses, metadata};
+use crate::context::{losses, metadata, reachability};
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
@@ -66,6 +66,10 @@ impl Safety {
         obstacles.extend(raise(node, &state, &conditions));
         obstacles.extend(lack_of_copies(node, &state));
         obstacles.extend(lack_of_record(&state, &conditions));
+        // Callers poll until there is no obstacle, so the dear check comes last.
+        if obstacles.is_empty() {
+            obstacles.extend(reachability::between_members(node).await.into_iter().map(|route| route.text));
+        }
 
         Self {
             safe: obstacles.is_empty(),
@@ -81,6 +85,17 @@ impl Safety {
 pub fn unsettled_by(node: &NodeCore) -> Option<String> {
     if let Some((module, partitions)) = numbered(node.record().current().lost.clone()).pop_first() {
         return Some(format!("{}; see '{PROGRAM} doctor'", loss_text(&module, &partitions)));
+    }
+
+    // Whoever switches such a node off would leave it a member for ever.
+    let state = node.ring.load().state().clone();
+    let is_leaving = |status| matches!(status, Status::Leaving | Status::Exiting);
+    let leaver = state.members().find(|(_, member)| is_leaving(member.status()));
+    if let Some((leaver, _)) = leaver.filter(|_| state.is_settled()) {
+        let name = state.name_of(leaver);
+        return Some(format!(
+            "{name} has not left yet; if it is switched off, start it, or see '{PROGRAM} cluster down'"
+        ));
     }
 
     let is_raise_due = node.quorum.n_val > node.copies() && node.ring.load().state().members().count() == 1;

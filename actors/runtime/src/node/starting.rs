@@ -21,7 +21,7 @@ use ringwork_cluster::context::automation::Automation;
 use ringwork_cluster::context::entity_hooks::GroupsStart;
 use ringwork_cluster::context::run_time_settings::{self, RunTimeSettings};
 use ringwork_cluster::context::stability::Times;
-use ringwork_cluster::context::{condition, losses, quarantine};
+use ringwork_cluster::context::{condition, losses, quarantine, reachability};
 use ringwork_net::cluster_clock::ClusterClock;
 use ringwork_platform::spawner::{Spawner, spawn};
 use ringwork_platform::time::Clock;
@@ -145,6 +145,7 @@ impl NodeBuilder {
         }
         start_jobs(&core);
         condition::serve(&core);
+        reachability::serve(&core);
         stabilizing::start(&core);
         let node = Arc::downgrade(&core);
         spawner.on_control(move || drop(spawn(record_keeping::run(node))));

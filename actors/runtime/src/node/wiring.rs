@@ -17,6 +17,7 @@ use ringwork_cluster::cluster::metadata_manager::{MetadataGossip, MetadataManage
 use ringwork_cluster::cluster::ring_manager::{OwnershipNotice, RingManager, RingMessage};
 use ringwork_cluster::context::node_calls::Sent;
 use ringwork_cluster::context::node_core::{Ending, HandoffNotice, NodeCore};
+use ringwork_cluster::context::reachability;
 use ringwork_cluster::partition::hosted::{HostedService, Services};
 use ringwork_cluster::partition::relay;
 use ringwork_cluster::partition::remote::{
@@ -267,6 +268,7 @@ impl Wiring {
             }
             families::STANDING => founding::serve_standing(&self.node, &body, respond),
             families::RECORD => compatibility::serve_record(&node, respond),
+            families::PROBE => reachability::answer_probe(&body, respond),
             families::EXPECTED => displaced::hear(&node, self.displaced_file.as_deref(), &body),
             families::SUCCESSION => {
                 spawn(async move { automation::serve_succession(node, &body, respond).await });
