@@ -53,7 +53,7 @@ if [ $# -eq 0 ]; then
   tests/drills/deploy.py "$release/ledger"
   tests/drills/aging.py "$release/ledger" "$release/ringwork"
   tests/drills/soak.py "$release/examples/shop"
-  tests/drills/capacity.py "$release/examples/bank" grow filled estimate refuse aside tight index down --ext4
+  tests/drills/capacity.py "$release/examples/bank" grow filled estimate refuse aside tight index journal down --ext4
   tests/drills/deploy_files.py "$release/ringwork"
   tests/drills/production.py "$release/examples/bank"
 fi

@@ -10,6 +10,7 @@ refuse    A leave does not fit, and is refused. Another one fits until a disk fi
 aside     A node that alone has some writes is removed, and returns: once soon, and once after the tombstones' time.
 tight     A move fits with little to spare, and must end. A restore, a link and a move do not fit, and must leave the reserve.
 index     A search index outlasts a disk that is filled to the last byte, and a new schema and a restart on a full disk.
+journal   A node starts with a journal whose rows do not fit on its disk a second time. Deletes must free it.
 down      A node with entities leaves while another one is marked as down.
 
 The volumes are tmpfs in a mount namespace of the drill's own. With --ext4 they are images on loop devices, which needs root.
@@ -509,11 +510,17 @@ def index(volumes: Volumes) -> None:
     fill_to_the_last_byte(node)
     wait_until("the index has the last documents on a full disk", lambda: finds(100), 60, 0.2)
 
+    def add_field(name: str) -> None:
+        schema.write_text(schema.read_text().replace("<field ", f'<field name="{name}" type="string"/><field ', 1))
+        node.run("search", "schema", "put", "own", str(schema))
+        time.sleep(3)
+        require(finds(100), "the old index does not answer while the new one waits for room")
+
+    fill_to_the_last_byte(node)
+    add_field("first")
     other.unlink()
     leave_free(node, volumes.size_mib * MIB // 16)
-    schema.write_text(schema.read_text().replace("<field ", '<field name="extra" type="string"/><field ', 1))
-    node.run("search", "schema", "put", "own", str(schema))
-    wait_until("the new index waits", lambda: "building the search indexes waits" in node.log.read_text(), 60, 0.2)
+    add_field("second")
     node.kill()
     node.start()
     wait_until("the old index answers after a restart", lambda: finds(100), 30, 0.2)
@@ -521,6 +528,35 @@ def index(volumes: Volumes) -> None:
     other.unlink()
     wait_until("the old index is deleted", lambda: len(list(node.data.glob("search/search/*"))) == 1, 60, 0.2)
     require(finds(100), "the new index lacks documents")
+
+    if not volumes.is_ext4:
+        disk = os.statvfs(node.data)
+        subprocess.run(["mount", "-o", f"remount,nr_inodes={disk.f_files - disk.f_ffree + 3}", str(node.data.parent)], check=True)
+        wait_until("doctor names the inodes", lambda: "out of inodes" in node.attempt("doctor").stdout, 30, 0.5)
+        refused = node.ask("POST", "/solr/notes/update?commit=true", {"delete": {"id": "1"}})
+        require(refused.status == 503 and "inodes" in refused.text and finds(100), f"a delete without inodes: {refused}")
+
+
+def journal(volumes: Volumes) -> None:
+    # The journals and buffers of a large disk are those that 0.3.0 has on any disk.
+    node = volumes.node("n1", ["cluster.ring_size=12", f"store.free_bytes_min={volumes.size_mib // 8}MiB"])
+    on_volume, node.data = node.data, volumes.testbed.directory / "roomy"
+    node.start()
+    for number in range(volumes.size_mib):
+        node.must("PUT", f"/buckets/b/keys/{number}", os.urandom(64 * 1024), {"content-type": "a/b"})
+    node.kill()
+
+    subprocess.run(["cp", "-a", "--sparse=always", str(node.data), str(on_volume)], check=True)
+    node.data = on_volume
+    leave_free(node, journal_bytes(node) * 3 // 4)
+    node.start()
+    time.sleep(6)
+    node.attempt("compact")
+    require(free_bytes(node) > journal_bytes(node) // 2, "flushes that free no journal have filled the disk")
+
+    for number in range(volumes.size_mib):
+        node.must("DELETE", f"/buckets/b/keys/{number}")
+    wait_until("the node takes writes again", lambda: node.ask("PUT", "/buckets/b/keys/new", "new", TEXT).ok, 60, 0.5)
 
 
 def down(volumes: Volumes) -> None:
@@ -554,6 +590,7 @@ SCENARIOS = {
     "aside": (aside, 256),
     "tight": (tight, 128),
     "index": (index, 128),
+    "journal": (journal, 128),
     "down": (down, 256),
 }
 

@@ -15,6 +15,8 @@ pub const START_BYTES: u64 = 256 * 1024;
 const MIB: u64 = 1024 * 1024;
 /// A disk with this much free space is unlikely to fill up at once, and gets a small ballast.
 const ROOMY_BYTES: u64 = 16 * 1024 * MIB;
+/// Enough for the flushes and the commits of indexes that are under way.
+const FREE_INODES_MIN: u64 = 64;
 
 /// Each change reads the length first.
 static CHANGING: Mutex<()> = Mutex::new(());
@@ -26,7 +28,7 @@ pub struct Volume {
     pub free_bytes: u64,
     /// Its size.
     pub size_bytes: u64,
-    /// No further file can be created, however much is free.
+    /// Hardly any further file can be created, although space is free.
     pub lacks_inodes: bool,
 }
 
@@ -34,10 +36,12 @@ impl Volume {
     /// `None` if the system does not say.
     pub fn of(directory: &Path) -> Option<Self> {
         let found = statvfs(directory).ok()?;
+        let free_bytes = found.f_bavail * found.f_frsize;
         Some(Self {
-            free_bytes: found.f_bavail * found.f_frsize,
+            free_bytes,
             size_bytes: found.f_blocks * found.f_frsize,
-            lacks_inodes: found.f_files > 0 && found.f_favail == 0,
+            // XFS and ZFS count the inodes for which they have space, so these return with the ballast.
+            lacks_inodes: found.f_files > 0 && found.f_favail < FREE_INODES_MIN && free_bytes >= MIB,
         })
     }
 

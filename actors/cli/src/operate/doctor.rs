@@ -298,7 +298,8 @@ impl Findings {
                 "run a time service such as chrony on its machine",
             );
         }
-        if let Some(disk) = report.disk.filter(|disk| disk.full || disk.free_bytes < disk.size_bytes / 10) {
+        let disk = report.disk.filter(|_| !report.disk_state.lacks_inodes);
+        if let Some(disk) = disk.filter(|disk| disk.full || disk.free_bytes < disk.size_bytes / 10) {
             let effect = if disk.full { ", and refuses writes" } else { "" };
             let found =
                 format!("{name} has {} of {} free{effect}", bytes(disk.free_bytes), bytes(disk.size_bytes));
@@ -324,7 +325,12 @@ impl Findings {
         }
         if disk.lacks_inodes {
             let advice = "delete files of other programs there; 'df -i' counts them";
-            self.add("disks", true, format!("the disk of {name} has no free inode"), advice);
+            self.add(
+                "disks",
+                true,
+                format!("the disk of {name} is out of inodes, so it takes only reads"),
+                advice,
+            );
         }
         if disk.refuses_transfers {
             let advice = "enlarge the disk or join more nodes; 'ringwork cluster cancel' calls a change off";

@@ -103,9 +103,7 @@ impl MetadataManager {
 
         // The last run may have ended between a join and the arrival of the metadata.
         let state = node.ring.load().state().clone();
-        let others = Vec::from_iter(waited_for(&state).into_iter().filter(|member| *member != node.id));
-        let has_heard = others.is_empty() || others.iter().any(|member| metadata.said(*member).is_some());
-        if !has_heard && !node.metadata.is_in_doubt() {
+        if state.status(node.id) == Some(Status::Joining) && cluster_record::Record::of(&metadata).is_none() {
             node.metadata.await_from(state.cluster());
         }
 

@@ -55,7 +55,7 @@ pub struct DiskHealth {
     pub scrubbing: Scrubbing,
     /// The room that the node would lack for its share if another member were removed.
     pub shortfall_after_loss_bytes: u64,
-    /// The file system can create no further file.
+    /// The file system can create hardly any further file.
     pub lacks_inodes: bool,
     /// A transfer to this node waits for room.
     pub refuses_transfers: bool,
@@ -81,10 +81,16 @@ impl NodeCore {
                     (self.ring.load().state().clone(), usage.data_bytes + self.index_bytes());
                 shortfall_after_loss(&state, self.id, self.copies(), data_bytes, usage.spare_bytes())
             }),
-            lacks_inodes: self.store.space().is_some_and(|space| space.usage().lacks_inodes),
+            lacks_inodes: self.lacks_inodes(),
             refuses_transfers: self.refuses_transfers(),
             set_aside: locked(&self.modules.disk.set_aside).clone(),
         }
+    }
+
+    /// See [`DiskHealth::lacks_inodes`].
+    #[doc(hidden)]
+    pub fn lacks_inodes(&self) -> bool {
+        self.store.space().is_some_and(|space| space.usage().lacks_inodes)
     }
 
     /// Which writers have to pause.

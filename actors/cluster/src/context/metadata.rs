@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, join};
 use lease::Lease;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_core::ids::ClusterId;
+use ringwork_core::internal::capacity::Fullness;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_platform::locks::locked;
 use std::collections::BTreeSet;
@@ -257,6 +258,11 @@ pub(crate) async fn change_here(
     match tokio::time::timeout(KEPT_WITHIN, changed).await {
         Ok(Ok(changed)) => changed,
         Ok(Err(_)) => Err(stopping()),
+        Err(_) if node.disk_fullness() >= Fullness::Full => {
+            let lack = if node.lacks_inodes() { "free inodes" } else { "room" };
+            let detail = format!("the change waits until the disk of node {} has {lack}", node.name);
+            Err(AdministrationRefusal::new("deadline", detail))
+        }
         Err(_) => {
             let detail =
                 "writing the change to disk timed out; it may still take effect. Check before you retry";

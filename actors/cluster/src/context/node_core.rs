@@ -354,6 +354,7 @@ impl NodeCore {
     /// The refusal of a write that needs space, if the disk is nearly full.
     pub(crate) fn without_space(&self, writes: bool, adds_data: impl FnOnce() -> bool) -> Option<Refusal> {
         let state = match self.disk_fullness() {
+            Fullness::Exhausted if writes && self.lacks_inodes() => "out of inodes; it takes only reads",
             Fullness::Exhausted if writes => "full; it takes only reads",
             Fullness::Full if writes && adds_data() => "nearly full; it takes only reads and deletes",
             _ => return None,

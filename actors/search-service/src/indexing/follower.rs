@@ -507,8 +507,10 @@ impl<S: Source> Follower<S> {
             if index.is_dirty() || self.rounds_without_room > 0 {
                 self.make_room_for_commit();
             }
+            // On a full disk the notes alone can wait. Without them, a start only reads some vnodes again.
+            let can_wait = self.is_paused && !index.is_dirty();
             let checked = if verifies { index.verify() } else { index.check() };
-            let committed = checked.and_then(|()| index.commit(&notes));
+            let committed = checked.and_then(|()| if can_wait { Ok(()) } else { index.commit(&notes) });
             let committed = committed.and_then(|()| if compacts { index.compact() } else { Ok(()) });
             if is_idle {
                 index.rest();

@@ -2,6 +2,7 @@
 
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::changes::{answer, nothing};
 use ringwork_http::front::input::Query;
 use ringwork_http::front::{AppState, Problem};
@@ -47,8 +48,12 @@ async fn show(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse 
 }
 
 async fn begin(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
-    answer(nothing(&state, &request, payload).await.map(|()| {
+    answer(nothing(&state, &request, payload).await.and_then(|()| {
+        if state.core.lacks_inodes() {
+            let why = "the disk is out of inodes; delete files of other programs there";
+            return Err(Problem::refused(&Refusal::Unavailable(why.to_owned())));
+        }
         state.core.store.space().inspect(|space| space.compact());
-        compaction(&state)
+        Ok(compaction(&state))
     }))
 }

@@ -30,7 +30,7 @@ pub struct DiskState {
     pub kept_bytes: u64,
     /// The room that the node would lack for its share if another member were removed.
     pub shortfall_after_loss_bytes: u64,
-    /// The file system can create no further file.
+    /// The file system can create hardly any further file.
     pub lacks_inodes: bool,
     /// A transfer to this node waits for room.
     pub refuses_transfers: bool,

@@ -35,12 +35,15 @@ pub(super) struct Pace {
     /// With those that are being flushed.
     total_bytes: u64,
     bytes_max: u64,
+    /// The same without the limit of a small disk.
+    memory_bytes_max: u64,
 }
 
 impl Default for Pace {
     fn default() -> Self {
         let (buffers, by_age, buffers_begun, full, flushing, total_bytes) = Default::default();
-        Self { buffers, by_age, buffers_begun, full, flushing, total_bytes, bytes_max: UNFLUSHED_BYTES_MAX }
+        let (bytes_max, memory_bytes_max) = (UNFLUSHED_BYTES_MAX, UNFLUSHED_BYTES_MAX);
+        Self { buffers, by_age, buffers_begun, full, flushing, total_bytes, bytes_max, memory_bytes_max }
     }
 }
 
@@ -48,6 +51,17 @@ impl Pace {
     /// Lowers the size of all buffers above which they are flushed.
     pub(super) fn limit(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max.clamp(1, UNFLUSHED_BYTES_MAX);
+        self.memory_bytes_max = self.bytes_max;
+    }
+
+    /// Lowers it further. Buffers that cannot be flushed may exceed this limit.
+    pub(super) fn limit_for_disk(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max.clamp(1, self.memory_bytes_max);
+    }
+
+    /// Whether the buffers must not grow any more, even if no flush can end.
+    pub(super) fn exhausts_memory(&self) -> bool {
+        self.total_bytes > self.memory_bytes_max * STALL_FACTOR
     }
 
     pub(super) fn add(&mut self, slot: usize, (key, value): Row<'_>, journal: u64) {

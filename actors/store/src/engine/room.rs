@@ -71,7 +71,9 @@ impl Figures {
     }
 
     fn fullness(&self, is_stalled: bool) -> Fullness {
-        if is_stalled || self.volume.free_bytes + self.ballast_bytes < LAST_BYTES {
+        // Without inodes a delete frees nothing, and no index can take it.
+        if is_stalled || self.volume.lacks_inodes || self.volume.free_bytes + self.ballast_bytes < LAST_BYTES
+        {
             return Fullness::Exhausted;
         }
         Fullness::of(self.lasting_free_bytes(), self.reserve_bytes(), self.volume.size_bytes)
@@ -157,6 +159,7 @@ impl Room {
             Fullness::Exhausted => {
                 tracing::error!(
                     free_bytes,
+                    lacks_inodes = volume.lacks_inodes,
                     "the disk is full; this node takes only reads until there is room"
                 );
             }
@@ -235,6 +238,9 @@ mod tests {
         let flushed = Figures { free_bytes_min: 44 * MIB, journal_bytes: 100 * MIB, ..figures };
         assert_eq!(flushed.fullness(false), Fullness::Roomy);
         assert_eq!(Figures { unflushed_bytes: 39 * MIB, ..flushed }.fullness(false), Fullness::Full);
+
+        let without_inodes = Figures { volume: Volume { lacks_inodes: true, ..volume }, ..figures };
+        assert_eq!(without_inodes.fullness(false), Fullness::Exhausted);
 
         let filled = Figures { volume: Volume { free_bytes: 0, ..volume }, ..figures };
         assert_eq!(filled.fullness(false), Fullness::Exhausted);

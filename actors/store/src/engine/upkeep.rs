@@ -147,7 +147,7 @@ impl Upkeep {
 
     /// Flushes all buffers, so that the next start does not read their rows into memory again.
     pub(super) fn flush_before_closing(&self) {
-        let flush = |()| if self.shared.holds_much() { self.shared.flush_all() } else { Ok(()) };
+        let flush = |()| if self.shared.holds_much() { self.shared.free_journals() } else { Ok(()) };
         if let Err(error) = self.shared.replace_vanished_journal().and_then(flush) {
             tracing::warn!(%error, "cannot flush the store; the next start reads its journals");
         }
@@ -194,11 +194,9 @@ impl Space for Upkeep {
     }
 
     fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64) {
-        // The buffers need room on the disk twice: in the journals, and while they are flushed. A journal is freed
-        // only as a whole. So on a small disk both are small enough for the ballast.
-        let of_disk = Some(self.usage().disk_bytes / 64).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        self.shared.writer.limit(unflushed_bytes_max.min(of_disk / 2), of_disk);
-        self.shared.writer.room.measure(false, |figures| figures.free_bytes_min = free_bytes_min);
+        // In this order, because the new limit makes flushes due, and they have to know the fullness.
+        self.shared.writer.measure_room_and(|figures| figures.free_bytes_min = free_bytes_min);
+        self.shared.writer.limit(unflushed_bytes_max, self.usage().disk_bytes);
     }
 
     fn compact(&self) {
@@ -331,9 +329,11 @@ impl Rounds {
         let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
 
         let is_tight = writer.room.fullness() > Fullness::Roomy;
-        if writer.room.figures().are_journals_in_the_way() && self.shared.holds_much() {
-            unless_full(self.shared.free_journals())?;
-        }
+        let are_in_the_way = writer.room.figures().are_journals_in_the_way() && self.shared.holds_much();
+        let freed = if are_in_the_way { self.shared.free_journals() } else { Ok(()) };
+        let are_journals_stuck = matches!(freed, Err(StoreError::Full(_)));
+        unless_full(freed)?;
+
         let postponed =
             writer.keyspaces().into_iter().filter(|it| it.is_merge_postponed.load(Ordering::Relaxed));
         postponed.for_each(|keyspace| writer.merge_later(keyspace.slot));
@@ -346,6 +346,13 @@ impl Rounds {
         };
         due.sort_by_cached_key(|keyspace| keyspace.figure(AbstractTree::disk_space));
         let mut needed_bytes = 0;
+        if are_journals_stuck {
+            // A rewrite begins with a flush, which frees no journal now. It has to pay for itself.
+            due.retain(|it| it.live_bytes().is_ok_and(|bytes| bytes < it.figure(AbstractTree::disk_space)));
+            let buffers =
+                writer.keyspaces().into_iter().map(|keyspace| with_overhead(keyspace.buffered_bytes()));
+            needed_bytes = if asked > done { buffers.sum() } else { 0 };
+        }
         for (at, keyspace) in due.iter().enumerate() {
             locked(&self.shared.usage).keyspaces_left = (due.len() - at) as u64;
             if self.is_closing() {
@@ -363,7 +370,8 @@ impl Rounds {
         }
 
         self.seqno = writer.last_sequence();
-        let flushed = self.flush_now_and_then(is_quiet).and_then(|()| writer.remove_flushed_journals());
+        let flushed = if are_journals_stuck { Ok(()) } else { self.flush_now_and_then(is_quiet) };
+        let flushed = flushed.and_then(|()| writer.remove_flushed_journals());
         self.shared.measure_store();
         let mut usage = locked(&self.shared.usage);
         (usage.compactions.1, usage.keyspaces_left) = (asked, 0);

@@ -105,7 +105,10 @@ fn flush_once(
             writer.merge_later(keyspace.slot);
             writer.check().map(|()| MERGE_POLL)?
         }
-        Some((keyspace, pause)) => writer.flush(&keyspace).map(|()| pause)?,
+        Some((keyspace, pause)) => {
+            writer.check_room_for_oldest_journal()?;
+            writer.flush(&keyspace).map(|()| pause)?
+        }
         None => Duration::ZERO,
     };
     writer.remove_flushed_journals().map(|()| pause)

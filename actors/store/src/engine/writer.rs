@@ -413,11 +413,14 @@ impl Writer {
         *oldest..=self.state().journal.number
     }
 
-    /// Lowers the size of all buffers above which they are flushed, and that of a journal.
-    pub(super) fn limit(&self, unflushed_bytes_max: u64, journal_bytes_max: u64) {
+    /// Lowers the size of all buffers above which they are flushed. They need room on the disk twice: in the journals,
+    /// and while they are flushed. A journal is freed only as a whole. So on a small disk both must suit the ballast.
+    pub(super) fn limit(&self, unflushed_bytes_max: u64, disk_bytes: u64) {
+        let of_disk = Some(disk_bytes / 64).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
         let mut state = self.state();
         state.pace.limit(unflushed_bytes_max);
-        state.journal_bytes_max = journal_bytes_max.clamp(JOURNAL_BYTES_MIN, JOURNAL_BYTES);
+        state.pace.limit_for_disk(of_disk / 2);
+        state.journal_bytes_max = of_disk.clamp(JOURNAL_BYTES_MIN, JOURNAL_BYTES);
     }
 
     /// A journal that is still needed, and was removed, replaced or cut while the store is open.

@@ -83,15 +83,19 @@ impl<S: Source> Follower<S> {
     /// it has closed any.
     fn close_all_but(&self, wanted: &BTreeMap<Version, Wanted>) -> bool {
         self.indexes.change(|all| {
-            let current_of = |name: &str| all.get(wanted.keys().find(|(other, _)| other == name)?);
             let is_ahead = |old: &OpenIndex, current: &OpenIndex| {
                 let has_read_more = old.read.keys().any(|partition| !current.read.contains_key(partition));
-                old.incarnation == current.incarnation
-                    && (has_read_more || !old.ready.is_subset(&current.ready))
+                has_read_more || !old.ready.is_subset(&current.ready)
+            };
+            // The wanted version is not open if it has failed, or could not be created.
+            let still_answers = |name: &str, old: &OpenIndex| {
+                wanted.iter().any(|(version, wanted)| {
+                    (version.0 == name && wanted.incarnation == old.incarnation)
+                        && all.get(version).is_none_or(|current| is_ahead(old, current))
+                })
             };
             let is_needless = |(version, open): &(&Version, &OpenIndex)| {
-                !wanted.contains_key(version)
-                    && !current_of(&version.0).is_some_and(|current| is_ahead(open, current))
+                !wanted.contains_key(version) && !still_answers(&version.0, open)
             };
             let closed = Vec::from_iter(all.iter().filter(is_needless).map(|(version, _)| version.clone()));
 

@@ -3,7 +3,8 @@
 use super::{State, Writer};
 use crate::engine::commit_log::{Journal, Record};
 use crate::engine::rescue;
-use crate::engine::room::Figures;
+use crate::engine::room::{Access, Figures, with_overhead};
+use ringwork_core::internal::capacity::Fullness;
 use ringwork_core::module::store::StoreError;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering::Relaxed;
@@ -59,6 +60,20 @@ impl Writer {
         done
     }
 
+    /// Refuses a flush in the background that would use up the reserve before it has freed a journal.
+    pub(in crate::engine) fn check_room_for_oldest_journal(&self) -> Result<(), StoreError> {
+        if self.room.fullness() < Fullness::Full {
+            return Ok(());
+        }
+
+        let state = self.state();
+        let slots = state.pace.oldest_needed().map(|journal| state.pace.slots_needing(journal));
+        let needed_bytes =
+            slots.into_iter().flatten().map(|slot| with_overhead(state.pace.bytes_of(slot))).sum();
+        drop(state);
+        self.room.grant(needed_bytes, Access::FreeSpace).map(drop).ok_or_else(|| self.no_room("flushing"))
+    }
+
     /// A journal is created with its full length, and takes only the blocks that are written.
     pub(in crate::engine) fn allocated_journal_bytes(&self) -> u64 {
         let journals = rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
@@ -72,7 +87,7 @@ impl Writer {
     pub(in crate::engine) fn measure_room_and(&self, update: impl FnOnce(&mut Figures)) {
         let mut state = self.state();
         state.unmeasured_bytes = 0;
-        self.room.measure(state.pace.stalls(), |figures| {
+        self.room.measure(state.pace.exhausts_memory(), |figures| {
             figures.unflushed_bytes = state.pace.total_bytes();
             update(figures);
         });
@@ -80,7 +95,7 @@ impl Writer {
 
     pub(super) fn measure_room_with(&self, state: &mut State) {
         let written_bytes = std::mem::take(&mut state.unmeasured_bytes);
-        self.room.measure(state.pace.stalls(), |figures| {
+        self.room.measure(state.pace.exhausts_memory(), |figures| {
             figures.unflushed_bytes = state.pace.total_bytes();
             figures.journal_bytes += written_bytes;
         });
