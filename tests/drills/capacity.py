@@ -532,9 +532,12 @@ def index(volumes: Volumes) -> None:
     if not volumes.is_ext4:
         disk = os.statvfs(node.data)
         subprocess.run(["mount", "-o", f"remount,nr_inodes={disk.f_files - disk.f_ffree + 3}", str(node.data.parent)], check=True)
+        # The node takes this one unless it has measured its disk meanwhile.
+        count = 100 + node.ask("POST", "/solr/notes/update", [{"id": "last"}]).ok
+        wait_until("the index has the last document without inodes", lambda: finds(count), 30, 0.2)
         wait_until("doctor names the inodes", lambda: "out of inodes" in node.attempt("doctor").stdout, 30, 0.5)
         refused = node.ask("POST", "/solr/notes/update?commit=true", {"delete": {"id": "1"}})
-        require(refused.status == 503 and "inodes" in refused.text and finds(100), f"a delete without inodes: {refused}")
+        require(refused.status == 503 and "inodes" in refused.text and finds(count), f"a delete without inodes: {refused}")
 
 
 def journal(volumes: Volumes) -> None:

@@ -4,6 +4,7 @@
 
 mod attempt;
 mod follower;
+mod spare_inodes;
 
 use super::sources::{AddedDocuments, Messages, Objects, Source};
 use attempt::Attempt;

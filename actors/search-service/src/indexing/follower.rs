@@ -5,6 +5,7 @@
 mod versions;
 
 use super::attempt::thread_cpu_time;
+use super::spare_inodes::SpareInodes;
 use super::{Indexes, OpenIndex, Version};
 use crate::sources::{Entry, Source};
 use futures_util::future::join_all;
@@ -89,6 +90,7 @@ pub(super) struct Follower<S: Source> {
     is_paused: bool,
     /// The rounds in a row that have found the disk full.
     rounds_without_room: u32,
+    spare_inodes: SpareInodes,
     /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -104,6 +106,7 @@ impl<S: Source> Follower<S> {
         let (feeds, changed, taken, reading, caught_up) = Default::default();
         let (broken, waiting) = Default::default();
         let begun = core.clock.moment();
+        let spare_inodes = SpareInodes::beside(indexes.directory.as_deref());
         Self {
             source,
             calls,
@@ -121,6 +124,7 @@ impl<S: Source> Follower<S> {
             scrub_passes: 1,
             is_paused: false,
             rounds_without_room: 0,
+            spare_inodes,
             waiting,
         }
     }
@@ -166,7 +170,12 @@ impl<S: Source> Follower<S> {
             self.indexes.are_built.store(are_built, Ordering::Relaxed);
 
             match round {
-                Ok(()) => self.rounds_without_room = 0,
+                Ok(()) => {
+                    self.rounds_without_room = 0;
+                    if !self.indexes.all().is_empty() && self.core.disk_fullness() < Fullness::Full {
+                        self.spare_inodes.hold();
+                    }
+                }
                 Err(error) if self.has_lacked_room() => self.wait_for_room(&error).await,
                 Err(error) => {
                     tracing::warn!(target: LOG_TARGET, %error, "an index is opened again");
@@ -186,6 +195,7 @@ impl<S: Source> Follower<S> {
         if self.rounds_without_room == 0 {
             tracing::warn!(target: LOG_TARGET, %error, "changes to the search indexes wait for room on the disk");
         }
+        self.spare_inodes.release();
         let failed = self.indexes.change(std::mem::take);
         failed.into_values().for_each(|open| open.index.abandon_changes());
         self.indexes.are_built.store(false, Ordering::Relaxed);
