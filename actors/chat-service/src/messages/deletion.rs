@@ -5,15 +5,14 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::try_join_all;
 use ringwork_chat::limits::PAGE_MESSAGES_MAX;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, MessageId, PageQuery};
+use ringwork_cluster::context::condition::member_with_hidden_writes;
 use ringwork_cluster::request::ReadResult;
-use ringwork_core::gossip::detector::Availability;
 use ringwork_core::limits::{CLOCK_AHEAD_MS_MAX, CLOCK_DIFFERENCE_MS_MAX};
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{Refusal, Verdict};
 use ringwork_http::front::input::Query;
 use ringwork_http::front::{AppState, Problem};
-use std::sync::Arc;
 
 const TOMBSTONES_IN_FLIGHT_MAX: u16 = 100;
 /// The clocks of nodes differ, and what they know of each other is a moment old.
@@ -108,6 +107,9 @@ async fn delete_ahead(
     through: MessageId,
     bounds: Bounds,
 ) -> Result<(), Problem> {
+    // This comes before the reads, or hints could arrive between them and the question.
+    let hiding = member_with_hidden_writes(&state.core).await;
+
     let bury = |id| merge_deletion(state, user, ChatItem::tombstone(user, id), bounds);
     let mut mark = present;
     let mut is_degraded = false;
@@ -140,23 +142,16 @@ async fn delete_ahead(
     }
 
     // Such an id does not say when its message was sent, so no mark can cover it without covering later sends.
-    if let Some(member) = unreachable_member(state) {
+    if let Some(member) = hiding {
         return Err(Problem::unknown(format!(
-            "node {member} cannot be reached, and may have further messages whose ids are in the future. The others \
-             are deleted; delete again when it is back, or in five minutes"
+            "node {member} does not answer or has hints, and so may have further messages whose ids are in the future. \
+             The others are deleted; delete again when the cluster has healed, or in five minutes"
         )));
     }
     match receipt(user, through) {
         Some(receipt) => merge_deletion(state, user, receipt, bounds).await,
         None => Ok(()),
     }
-}
-
-/// A member that may be taking writes behind a network partition.
-fn unreachable_member(state: &AppState) -> Option<Arc<str>> {
-    let view = state.core.ring.load();
-    let mut members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
-    members.find(|(node, _)| view.availability(*node) != Availability::Up).map(|(node, _)| view.name(node))
 }
 
 /// Pages count tombstones like messages. Returns the position that follows the last real message before `before`.

@@ -39,6 +39,8 @@ pub(crate) struct Condition {
     pub(crate) retention: Option<Retention>,
     /// Why it holds the stable time back.
     pub(crate) holds_tombstones: Option<String>,
+    /// Whether it has writes that it keeps for other members, or has yet to merge.
+    pub(crate) has_hints: bool,
     pub(crate) dormant_modules: BTreeSet<String>,
     pub(crate) missing: Vec<(Partition, Missing)>,
     /// Why no other node should stop now.
@@ -70,6 +72,7 @@ impl Condition {
             program: own.program.clone(),
             retention: Some(own.retention.clone()),
             holds_tombstones: stability::obstacle(node).map(str::to_owned),
+            has_hints: stability::has_hints(node),
             dormant_modules: own.dormant_modules.clone(),
             missing: missing_here(node).into_iter().collect(),
             obstacles,
@@ -158,7 +161,18 @@ pub(crate) async fn survey(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
     ask_members(node, false).await
 }
 
-/// The same with their disks.
+/// A member that may have acknowledged writes which no read finds now: it does not answer, or has hints. Members that
+/// are marked as down do not count.
+pub async fn member_with_hidden_writes(node: &NodeCore) -> Option<Arc<str>> {
+    let conditions = survey(node).await;
+    let may_hide = |member: &NodeId| conditions.get(member).is_none_or(|condition| condition.has_hints);
+
+    let view = node.ring.load();
+    let waited_for = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+    waited_for.map(|(member, _)| member).find(may_hide).map(|member| view.name(member))
+}
+
+/// [`survey`] with their disks.
 pub(crate) async fn survey_with_disks(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
     ask_members(node, true).await
 }

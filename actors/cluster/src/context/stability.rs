@@ -111,6 +111,10 @@ pub(crate) fn admitted(state: &ClusterState) -> impl Iterator<Item = NodeId> {
     state.members().filter(move |(_, member)| !is_waiting(member.status())).map(|(member, _)| member)
 }
 
+pub(crate) fn has_hints(node: &NodeCore) -> bool {
+    !node.strays.marked().is_empty() || !node.generations.with_sealed().is_empty()
+}
+
 /// Why this node holds the stable time back, if it does.
 pub(crate) fn obstacle(node: &NodeCore) -> Option<&'static str> {
     let view = node.ring.load();
@@ -120,9 +124,7 @@ pub(crate) fn obstacle(node: &NodeCore) -> Option<&'static str> {
         || !generations.outbound().is_empty();
 
     Some(match () {
-        () if !node.strays.marked().is_empty() || !generations.with_sealed().is_empty() => {
-            "it has hints to deliver"
-        }
+        () if has_hints(node) => "it has hints to deliver",
         () if is_moving => "partitions have yet to move",
         () if !view.incomplete().is_empty() || node.has_damage() => "its partitions may still lack writes",
         () if node.record().copies().step != Step::Done => "the number of copies is being raised",
