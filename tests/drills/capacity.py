@@ -345,7 +345,9 @@ def estimate(volumes: Volumes) -> None:
 
     nodes.pop().kill()
     nodes[0].attempt("cluster", "down", "n4")
-    wait_until("n4 is down", lambda: nodes[0].attempt("cluster", "force-remove", "n4").returncode == 0, 60, 1)
+    # It may be the claimant.
+    wait_until("n4 is down", lambda: nodes[0].attempt("cluster", "down", "n4").returncode == 0, 60, 1)
+    wait_until("its removal is staged", lambda: nodes[0].attempt("cluster", "force-remove", "n4").returncode == 0, 60, 1)
     compare("a removal", nodes)
     data.check(nodes[0], every=10)
 
@@ -436,8 +438,9 @@ def aside(volumes: Volumes) -> None:
 
 
 def tight(volumes: Volumes) -> None:
-    settings, reserve_bytes = ["cluster.ring_size=12"], volumes.size_mib * MIB // 8
+    settings = ["cluster.ring_size=12"]
     nodes = [volumes.node(f"n{number}", settings) for number in (1, 2, 3)]
+    reserve_bytes = shutil.disk_usage(nodes[0].data.parent).total // 8
     form(nodes)
     first, data = nodes[0], begin(nodes, 64 * 1024)
     data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 4)
@@ -445,7 +448,8 @@ def tight(volumes: Volumes) -> None:
     room_bytes = 2 * reserve_bytes
 
     def has_reserve(node: Node) -> bool:
-        return free_bytes(node) > reserve_bytes * 3 // 4
+        # The node measures after each MiB, keeps up to 2 MiB of journals, and has a batch or two under way.
+        return free_bytes(node) > reserve_bytes - 5 * MIB
 
     def replace(name: str, heir: Node) -> None:
         steps = (["replace", name, heir.name], ["plan"], ["commit"])

@@ -142,8 +142,8 @@ async fn connect_tcp(address: &[SocketAddr]) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Connects to `address`, a host and a port. Over TCP, all that it is `resolved` to is tried. The connection is encrypted
-/// if both sides have certificates.
+/// Connects to `address`, a host and a port. Over TCP, all that it is `resolved` to is tried. The connection is
+/// encrypted if both sides have certificates.
 pub(super) async fn connect(
     transport: &Transport,
     address: &str,

@@ -89,12 +89,12 @@ impl<V: Vnode> Task<V> {
             Self::Read(_) | Self::Page(_) => 0,
             Self::Run(command) => V::payload_bytes(command),
             Self::Merge(item) => item.bytes_about(),
-            Self::MergeMany(items) if adds_data() => {
+            Self::MergeMany(items) if items.iter().all(V::Item::is_deletion) => 0,
+            Self::MergeMany(items) => {
                 // Restores and links send to many partitions at once, so the batches in the queue count too.
                 node.storage.waiting().1.min(LARGE_WRITE_BYTES)
                     + items.iter().map(V::Item::bytes_about).sum::<usize>()
             }
-            Self::MergeMany(items) => items.iter().map(V::Item::bytes_about).max().unwrap_or(0),
         };
         node.without_space(true, adds_data).or_else(|| node.without_room_for(added_bytes))
     }

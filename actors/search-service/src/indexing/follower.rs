@@ -190,7 +190,7 @@ impl<S: Source> Follower<S> {
         self.indexes.all().values().any(|open| open.index.has_lacked_room())
     }
 
-    /// Goes back to the last commits, and pauses with backoff. The indexes lack changes, so other nodes answer meanwhile.
+    /// Goes back to the last commits, and pauses with backoff. Other nodes answer meanwhile.
     async fn wait_for_room(&mut self, error: &IndexError) {
         if self.rounds_without_room == 0 {
             tracing::warn!(target: LOG_TARGET, %error, "changes to the search indexes wait for room on the disk");

@@ -254,7 +254,7 @@ impl Shared {
     }
 
     /// Replaces the journals by tables, which are smaller. A journal is freed only when all its rows are flushed, so
-    /// nothing is begun that does not fit. If not all fit, the journals go one by one, and each makes room for the next.
+    /// nothing is begun that does not fit. If not all fit, the journals go one by one, each making room for the next.
     fn free_journals(&self) -> Result<(), StoreError> {
         let writer = &self.writer;
         let has_room_for = |keyspaces: &[Arc<DiskKeyspace>], freed_bytes: u64| {

@@ -16,7 +16,7 @@ pub(crate) fn check_room(node: &NodeCore, kind: Kind) -> Result<(), String> {
     Err(format!("the disk of {} is nearly full; the transfer goes on when it has room", node.name))
 }
 
-/// The same before a batch. Near the reserve it first waits for the queued writes, which the fullness does not show yet.
+/// The same before a batch. Near the reserve it first waits for the queued writes, which no measurement shows yet.
 pub(crate) async fn check_room_for_batch(node: &NodeCore, kind: Kind) -> Result<(), String> {
     let queued_bytes_max = node.storage.limits().bytes_max as u64;
     if node.store.space().is_some_and(|space| space.room_bytes() < 2 * queued_bytes_max) {

@@ -58,7 +58,7 @@ impl Preferences {
     }
 
     /// Replaces the intended nodes that are marked as down and are no voters yet, so that a leave does not wait for
-    /// them. A substitute has a replica already, or else is the next owner on the ring, in a further location if possible.
+    /// them. A substitute has a replica already, or is the next owner on the ring, if possible in a new location.
     pub(super) fn substitute(
         &self,
         intended: &mut [NodeId],
