@@ -598,12 +598,15 @@ fn a_member_that_exits_while_its_leave_is_called_off_stays_if_it_gets_a_partitio
 
     let mut at_leaver = at_claimant.clone();
     settle(&mut at_leaver);
-    assert!(at_leaver.exit_when_empty(id(2), false) && !at_leaver.stay_if_needed(id(2)));
     at_claimant.call_off(id(0)).unwrap();
 
-    let mut state = joined(&at_claimant, &at_leaver);
-    settle(&mut state);
+    // The others hear that the leaver has passed its partitions on, and return them before they hear of its exit.
+    let mut at_others = joined(&at_claimant, &at_leaver);
+    settle(&mut at_others);
+    assert!(at_leaver.exit_when_empty(id(2), false) && !at_leaver.stay_if_needed(id(2)));
+
+    let mut state = joined(&at_others, &at_leaver);
     assert!(!held(&state, 2).is_empty());
-    state.stay_if_needed(id(2));
+    assert!(state.stay_if_needed(id(2)));
     assert_eq!(state.status(id(2)), Some(Status::Valid));
 }
