@@ -576,7 +576,8 @@ def down(volumes: Volumes) -> None:
 
     absent.kill()
     wait_until("n5 is marked as down", lambda: first.attempt("cluster", "down", "n5").returncode == 0, 60, 0.5)
-    leaver.run("cluster", "leave")
+    # If n5 was the claimant, n4 has to hear of the next one first.
+    wait_until("the leave is staged", lambda: leaver.attempt("cluster", "leave").returncode == 0, 60, 0.5)
     first.commit(1)
     wait_until("n4 leaves", lambda: not leaver.runs(), 90, 0.5)
     data.wait_for_reads(staying)
