@@ -78,6 +78,22 @@ data:
             annotations:
               summary: "{{ $labels.instance }} does not serve requests."
               description: "Its /health/ready has the reason."
+          - alert: RingworkModuleFails
+            expr: ringwork_modules_failing == 1
+            for: 2m
+            labels:
+              severity: critical
+            annotations:
+              summary: "A module keeps failing on {{ $labels.instance }}."
+              description: "'ringwork doctor' names it, and the log has the cause. After a deploy, roll the node back."
+          - alert: RingworkRouteBroken
+            expr: ringwork_routes_broken == 1
+            for: 5m
+            labels:
+              severity: warning
+            annotations:
+              summary: "{{ $labels.instance }} cannot reach a member directly, although that is up."
+              description: "'ringwork doctor' names the link. Check the firewalls and the MTU."
           - alert: RingworkDataLost
             expr: max by (job) (ringwork_partitions_lost) > 0
             labels:
@@ -393,7 +409,7 @@ spec:
     metadata:
       labels: {app: ringwork-prometheus}
       annotations:
-        checksum/config: "9300570947593d4eb5b7ccda0f752b1123056d94783c97d52134aa620bb158f3"
+        checksum/config: "38577858ab5890807022d5d991df8600d55604f68d2818a28a26e3aa817fd1de"
     spec:
       automountServiceAccountToken: false
       # Kubernetes would set variables such as RINGWORK_PORT for the services.

@@ -42,6 +42,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_modules_failing{job="well"}', values: 1 0x600}
+      - {series: 'ringwork_modules_failing{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkModuleFails", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_routes_broken{job="well"}', values: 1 0x600}
+      - {series: 'ringwork_routes_broken{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkRouteBroken", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_settled{job="well"}', values: 1x300 0x300}
       - {series: 'ringwork_settled{job="ill"}', values: 0x600}
     promql_expr_test:

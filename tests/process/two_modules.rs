@@ -90,6 +90,10 @@ struct Clear;
 
 impl Actor for Lists {
     type Context = Context<Self>;
+
+    fn started(&mut self, _: &mut Context<Self>) {
+        assert!(std::env::var_os("LISTS_ARE_BROKEN").is_none(), "a setting is missing");
+    }
 }
 
 impl Handler<Call<Add>> for Lists {

@@ -137,25 +137,62 @@ pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> 
 
     let service = service(node, service_name).map_err(BackupError::Wrong)?;
     node.modules.links.note_restore(service_name);
-    let size = node.ring.load().size();
+    // A raise of the number of copies waits until this is dropped.
     let copies = node.record().copies();
-    let replicas = copies.written;
+    let by_replica = sort_by_replica(node, service, items, copies.written, |_| true).await?;
+    merge_rows(node, service_name, by_replica).await
+}
+
+/// Merges hints into the replicas whose holders run their module. It fails if an item has no such replica.
+pub(crate) async fn deliver_elsewhere(
+    node: &NodeCore,
+    service_name: &str,
+    items: Vec<Bytes>,
+) -> Result<(), BackupError> {
+    let service = service(node, service_name).map_err(BackupError::Wrong)?;
+    let (view, name) = (node.ring.load_full(), service_name.to_owned());
+    let is_wanted =
+        move |partition| view.state().holder(partition).is_some_and(|at| view.can_be_asked(&name, at));
+
+    let by_replica = sort_by_replica(node, service, items, node.copies(), is_wanted).await?;
+    merge_rows(node, service_name, by_replica).await
+}
+
+/// The rows for each wanted replica of these items.
+async fn sort_by_replica(
+    node: &NodeCore,
+    service: Arc<dyn Reachable>,
+    items: Vec<Bytes>,
+    copies: usize,
+    is_wanted: impl Fn(Partition) -> bool + Send + 'static,
+) -> Result<BTreeMap<Partition, Vec<u8>>, BackupError> {
+    let size = node.ring.load().size();
     let sorted = node.spawner.on_pool_in_turn(move || {
         let mut by_replica: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
-        for (first, item) in service.first_partitions(&items, size)?.into_iter().zip(&items) {
-            for step in 0..replicas {
-                rows::put(by_replica.entry(size.clockwise(first, step)).or_default(), &[], item);
-            }
+        for (first, item) in
+            service.first_partitions(&items, size).map_err(BackupError::Wrong)?.into_iter().zip(&items)
+        {
+            let replicas = (0..copies).map(|step| size.clockwise(first, step));
+            let mut replicas = replicas.filter(|replica| is_wanted(*replica)).peekable();
+            replicas
+                .peek()
+                .ok_or_else(|| BackupError::Unavailable("no replica of an item can take it".to_owned()))?;
+            replicas.for_each(|replica| rows::put(by_replica.entry(replica).or_default(), &[], item));
         }
         Ok(by_replica)
     });
-    let sorted = sorted.await.map_err(|full| BackupError::Unavailable(full.to_string()))?;
+    sorted.await.map_err(|full| BackupError::Unavailable(full.to_string()))?
+}
 
+async fn merge_rows(
+    node: &NodeCore,
+    service: &str,
+    rows: BTreeMap<Partition, Vec<u8>>,
+) -> Result<(), BackupError> {
     let merge = |(partition, rows): (Partition, Vec<u8>)| {
-        ask(node, service_name, partition, Task::Merge(rows.into()), MERGE_WITHIN)
+        ask(node, service, partition, Task::Merge(rows.into()), MERGE_WITHIN)
     };
-    let merges = stream::iter(sorted.map_err(BackupError::Wrong)?).map(merge);
-    merges.buffer_unordered(MERGES_IN_FLIGHT_MAX).try_for_each(async |_| Ok(())).await
+    stream::iter(rows).map(merge).buffer_unordered(MERGES_IN_FLIGHT_MAX).try_for_each(async |_| Ok(())).await
 }
 
 /// Has another member keep hints of a partition.

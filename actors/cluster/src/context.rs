@@ -5,6 +5,7 @@
 //! The monitors and the metadata live here because `NodeCore` holds them, and this layer may not import the higher
 //! ones that update them (`cluster`, `repair`, `handoff`).
 
+pub(crate) mod actor_health;
 #[doc(hidden)]
 pub mod automation;
 #[doc(hidden)]
@@ -18,6 +19,7 @@ pub mod draining;
 pub mod entity_hooks;
 mod foreground;
 pub mod founding;
+pub mod full_disks;
 pub mod handoff_monitor;
 pub mod links;
 pub mod losses;
@@ -36,3 +38,4 @@ pub mod run_time_settings;
 #[doc(hidden)]
 pub mod stability;
 pub(crate) mod tells;
+pub mod troubles;

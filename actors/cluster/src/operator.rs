@@ -5,3 +5,4 @@ pub mod handoff_metrics;
 pub(crate) mod handoff_status;
 pub mod safety;
 pub(crate) mod setting_administration;
+pub mod verdicts;

@@ -187,8 +187,8 @@ impl AntiEntropy {
             self.compare_for_links(&view, &held);
             self.compare_for_round(round, &view, &held);
             self.begin_due(&held, ctx);
-            self.verify(&held);
-            self.note_refilled(view.state());
+            self.verify(&view, &held);
+            self.note_refilled(&view);
         }
 
         self.show(&held);
@@ -308,28 +308,41 @@ impl AntiEntropy {
         }
     }
 
+    /// During a rollout that adds or drops this module, the members without it cannot be compared with.
+    fn is_verified(&self, view: &RingView, partition: Partition) -> bool {
+        let lacks_module = |other| {
+            view.state()
+                .holder(other)
+                .is_some_and(|holder| view.lacks_in_program(holder, self.service.name()))
+        };
+        self.schedule.is_verified_except(
+            view.size(),
+            self.service.node().copies_written(),
+            partition,
+            lacks_module,
+        )
+    }
+
     /// Records which unverified partitions have been compared with all other replicas.
-    fn verify(&self, held: &BTreeSet<Partition>) {
+    fn verify(&self, view: &RingView, held: &BTreeSet<Partition>) {
         let node = &self.service.node();
         let mut open = node.unverified.of(self.service.name());
         if open.is_empty() {
             return;
         }
-        let size = node.ring.load().size();
-        let n = node.copies_written();
-        open.retain(|partition| !held.contains(partition) || self.schedule.is_verified(size, n, *partition));
+        open.retain(|partition| !held.contains(partition) || self.is_verified(view, *partition));
         if node.unverified.compared(self.service.name(), &open) {
             node.note_verified();
         }
     }
 
     /// Records which partitions of a service in memory have been compared with all other replicas.
-    fn note_refilled(&self, state: &ClusterState) {
-        let node = &self.service.node();
-        let mut open = node.refills.open(self.service.name(), state, node.id);
-        open.retain(|partition| self.schedule.is_verified(state.size(), node.copies_written(), *partition));
+    fn note_refilled(&self, view: &RingView) {
+        let (node, name, state) = (self.service.node(), self.service.name(), view.state());
+        let mut open = node.refills.open(name, state, node.id);
+        open.retain(|partition| self.is_verified(view, *partition));
         if !open.is_empty() {
-            node.refills.compared(self.service.name(), state, &open);
+            node.refills.compared(name, state, &open);
             node.note_complete();
         }
     }

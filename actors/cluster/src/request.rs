@@ -31,6 +31,7 @@ pub(crate) use replicas::{done, done_or_aborted, of_majority};
 #[doc(hidden)]
 pub use run::Runner;
 
+use crate::context::full_disks;
 use crate::context::losses;
 use crate::context::refusal::refusal_outside;
 use crate::partition::messages::{Lost, ReplyTo};
@@ -313,8 +314,8 @@ impl<V: Vnode> KeyRequest<'_, V> {
         self
     }
 
-    /// Refuses a write before any replica sees it if the disk of this node is nearly full. A replica that refuses a
-    /// write counts as incomplete. So if all nodes were full, refused writes would leave no replica to list or search.
+    /// Refuses a write before any replica sees it if the disk of this node is nearly full, or those of too many
+    /// replicas. A replica that refuses a write counts as incomplete, so refused writes would leave none to read.
     fn without_space(&self, items: &[V::Item], command: Option<&V::Command>) -> Option<Refusal> {
         let only_deletes = || items.iter().all(V::Item::is_deletion) && command.is_none_or(V::only_deletes);
         let largest_bytes =
@@ -322,6 +323,15 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let node = Some(&self.service.0.node).filter(|_| !V::IN_MEMORY)?;
         node.without_space(true, || !only_deletes())
             .or_else(|| node.without_room_for(|| largest_bytes().unwrap_or(0)))
+            .or_else(|| {
+                (node.modules.full_disks.any() && !only_deletes()).then(|| self.without_space_elsewhere())?
+            })
+    }
+
+    #[cold]
+    fn without_space_elsewhere(&self) -> Option<Refusal> {
+        let (rules, _) = self.begin().ok()?;
+        full_disks::refusal(&self.service.0.node, &self.preflist(&rules), rules.w)
     }
 
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.
@@ -381,10 +391,15 @@ impl<V: Vnode> KeyRequest<'_, V> {
 
         let mut moves = 0;
         loop {
-            let quorum = match ReadQuorum::new(rules, &preflist, self.service.0.node.id) {
+            let mut quorum = match ReadQuorum::new(rules, &preflist, self.service.0.node.id) {
                 Ok(quorum) => quorum,
                 Err(refusal) => return Ok(Err(ReadFailure::Refused(refusal))),
             };
+            let latencies = &self.service.0.node.peers.latencies;
+            if latencies.should_avoid_slow_nodes() {
+                quorum.postpone(|node| latencies.is_slow(node));
+            }
+
             let gather = ReadGather::new(self.service, quorum, &preflist, command, deadline, local.take());
             let refusal = match gather.clone().carry_out(self.is_cautious).await {
                 Err(ReadFailure::Refused(refusal)) => refusal,

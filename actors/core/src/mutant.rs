@@ -194,6 +194,16 @@ pub enum Mutant {
     PlanWithoutBytes,
     /// A node takes transfers although its disk is nearly full.
     TransferWithoutRoom,
+    /// Two members that cannot reach each other get no tunnel.
+    NeverTunnel,
+    /// A node does not report actors that end as soon as they are started.
+    HideFailingActors,
+    /// A node is ready although it has no connections for requests.
+    ReadyWithoutConnections,
+    /// A node may stop although it is the only relay between two others.
+    StopOnlyRelay,
+    /// A cluster is settled before a leaving member has left.
+    SettleBeforeDeparture,
 }
 
 impl Mutant {
@@ -324,6 +334,8 @@ pub fn planted(mutant: Mutant) -> bool {
         || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
         || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
         || matches!(mutant, Mutant::PlanWithoutBytes | Mutant::TransferWithoutRoom)
+        || matches!(mutant, Mutant::NeverTunnel | Mutant::StopOnlyRelay | Mutant::ReadyWithoutConnections)
+        || matches!(mutant, Mutant::HideFailingActors | Mutant::SettleBeforeDeparture)
     {
         return PLANTED.get() == Some(mutant);
     }

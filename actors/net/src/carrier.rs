@@ -10,7 +10,8 @@ use super::handler::{Incoming, NetworkHandler};
 use super::keepalive::Keepalive;
 use super::link::{Link, LinkEnd, Responder, Work, tell};
 use super::network::NetworkLimits;
-use super::peer::{EndNotice, PeerSlot};
+use super::peer::EndNotice;
+use super::peer_slot::PeerSlot;
 use super::socket::Socket;
 use bytes::BytesMut;
 use ringwork_core::internal::scale::FEATURE_LARGE_CLUSTERS;
@@ -374,7 +375,8 @@ impl Carrier {
             }
             FrameKind::Ping => self.keepalive.hear_ping(&header, &self.context.limits),
             FrameKind::Goodbye => {
-                return Err(LinkEnd::because(format!("it said goodbye: {}", shown(&incoming.body))));
+                let why = format!("it said goodbye: {}", shown(&incoming.body));
+                return Err(LinkEnd { is_goodbye: true, ..LinkEnd::because(why) });
             }
             kind @ (FrameKind::OneWay
             | FrameKind::Hello

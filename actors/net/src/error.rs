@@ -137,9 +137,26 @@ pub enum DialError {
         /// The reason.
         why: String,
     },
+    /// The greetings have arrived, and a large message has not.
+    #[error(
+        "{address} answers, but large messages are lost on the way; check the MTU and the load of the link"
+    )]
+    LargeMessagesLost {
+        /// The address.
+        address: String,
+    },
 }
 
 impl DialError {
+    /// Whether the cause may be on the way to the node, so that another way may work.
+    pub(super) fn may_be_the_route(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } => !self.speaks_no_tls(),
+            Self::Deadline { .. } | Self::Unresolved { .. } | Self::LargeMessagesLost { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Whether the other side has broken off a TLS handshake, as a node without a certificate does.
     pub(super) fn speaks_no_tls(&self) -> bool {
         matches!(self, Self::Unreachable { source, .. } if crate::tls::speaks_no_tls(source))

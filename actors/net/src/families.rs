@@ -87,6 +87,10 @@ pub const FORGOTTEN: u16 = 27;
 #[doc(hidden)]
 pub const PROBE: u16 = 28;
 
+/// Whether the sender's disk is full: `full_disks`. Control connection, one way. Releases that do not know it drop it.
+#[doc(hidden)]
+pub const FULL_DISK: u16 = 29;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

@@ -2,13 +2,17 @@
 //! a node is told. Core and the handler decide which nodes are accepted.
 
 use super::error::DialError;
+use super::names::Resolved;
 use super::socket::{self, Socket, Transport};
-use super::{names, tls};
+use super::tls;
 use bytes::BytesMut;
+use ringwork_core::internal::features::{FEATURE_TUNNELS, HELLO_TRIES_LARGE};
 use ringwork_core::limits::HANDSHAKE_BYTES_MAX;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameKind};
-use ringwork_core::wire::handshake::{Greeting, HandshakeRefusal, Hello, MAGIC, Refused, Welcome, greeting};
+use ringwork_core::wire::handshake::{
+    Greeting, HandshakeRefusal, Hello, MAGIC, RefusalReason, Refused, Welcome, greeting,
+};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -19,6 +23,8 @@ use tokio::time::timeout;
 const DRAINED_BYTES_MAX: usize = 64 * 1024;
 /// Time limit for that.
 const DRAIN_WITHIN: Duration = Duration::from_millis(500);
+/// More than a jumbo frame holds.
+const LARGE_BYTES: usize = 10 * 1024;
 
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\
     content-length: 81\r\n\r\n\
@@ -56,31 +62,66 @@ pub(super) async fn dial(
     hello: &Hello,
     within: Duration,
 ) -> Result<(Socket, BytesMut, Welcome), DialError> {
-    let late = |what| DialError::Deadline {
-        address: address.to_owned(),
-        what,
-        within_ms: within.as_millis() as u64,
+    let Resolved { addresses, failure } = transport.look_up(address, hello.whom.is_some(), within).await?;
+    let dialled = async {
+        let socket = timeout(within, socket::connect(transport, address, &addresses)).await;
+        let socket = socket.map_err(|_| late(address, "accept the connection", within))?;
+        greet_within(socket.map_err(|source| unreachable(address, source))?, address, hello, within).await
     };
-    let unreachable = |source: io::Error| match source.kind() {
+
+    // Anybody may have an old address by now, so what fails there says nothing about the member.
+    dialled.await.map_err(|error| match &error {
+        DialError::Refused { refused, .. } if refused.reason == RefusalReason::Direction => error,
+        _ => failure.unwrap_or(error),
+    })
+}
+
+pub(super) fn late(address: &str, what: &'static str, within: Duration) -> DialError {
+    DialError::Deadline { address: address.to_owned(), what, within_ms: within.as_millis() as u64 }
+}
+
+pub(super) fn unreachable(address: &str, source: io::Error) -> DialError {
+    match source.kind() {
         io::ErrorKind::PermissionDenied => {
             DialError::Insecure { address: address.to_owned(), why: source.to_string() }
         }
         _ => DialError::Unreachable { address: address.to_owned(), source },
-    };
-
-    let resolved = match transport.is_tcp() {
-        true => names::resolve(address, hello.whom.is_some(), within).await?,
-        false => Vec::new(),
-    };
-    let connect = socket::connect(transport, address, &resolved);
-    let mut socket = match timeout(within, connect).await {
-        Ok(connected) => connected.map_err(unreachable)?,
-        Err(_) => return Err(late("accept the connection")),
-    };
-    match timeout(within, greet(&mut socket, address, hello)).await {
-        Ok(greeted) => greeted.map(|(buffer, welcome)| (socket, buffer, welcome)),
-        Err(_) => Err(late("answer the greeting")),
     }
+}
+
+/// Sends the greeting on a new connection.
+pub(super) async fn greet_within(
+    mut socket: Socket,
+    address: &str,
+    hello: &Hello,
+    within: Duration,
+) -> Result<(Socket, BytesMut, Welcome), DialError> {
+    let greeted = timeout(within, greet(&mut socket, address, hello)).await;
+    let (buffer, welcome) = greeted.map_err(|_| late(address, "answer the greeting", within))??;
+
+    if hello.features & HELLO_TRIES_LARGE != 0 && welcome.features & FEATURE_TUNNELS != 0 {
+        let tried = timeout(within, try_large(&mut socket)).await;
+        let tried = tried.map_err(|_| DialError::LargeMessagesLost { address: address.to_owned() })?;
+        tried.map_err(|_| DialError::LargeMessagesLost { address: address.to_owned() })?;
+    }
+    Ok((socket, buffer, welcome))
+}
+
+/// The last byte tells the other side that its message has arrived. Without it, that side would replace a connection
+/// that works by one that does not.
+async fn try_large(socket: &mut Socket) -> io::Result<()> {
+    let mut large = vec![0; LARGE_BYTES];
+    write_all(socket, &large).await?;
+    socket.read_exact(&mut large).await?;
+    write_all(socket, &[0]).await
+}
+
+/// The accepting side of [`try_large`].
+pub(super) async fn answer_large(socket: &mut Socket) -> io::Result<()> {
+    let mut large = vec![0; LARGE_BYTES];
+    socket.read_exact(&mut large).await?;
+    write_all(socket, &large).await?;
+    socket.read_u8().await.map(drop)
 }
 
 async fn greet(socket: &mut Socket, address: &str, hello: &Hello) -> Result<(BytesMut, Welcome), DialError> {

@@ -126,6 +126,20 @@ pub trait NetworkHandler: Send + Sync + 'static {
         let _ = node;
     }
 
+    /// Whether the failure detector sees a member as up. If it is, and cannot be dialled, a tunnel is tried.
+    #[doc(hidden)]
+    fn is_up(&self, node: NodeId) -> bool {
+        let _ = node;
+        false
+    }
+
+    /// Whether a member is silent here, and answers others. Then a tunnel is tried first.
+    #[doc(hidden)]
+    fn answers_only_others(&self, node: NodeId) -> bool {
+        let _ = node;
+        false
+    }
+
     /// A member has connected for a transfer. Called on the control thread.
     fn transfer(&self, from: NodeId, stream: TransferStream) {
         let _ = (from, stream);

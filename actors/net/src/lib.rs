@@ -7,7 +7,8 @@
 //! for any number of requests.
 //!
 //! Reading order: [`network`] (the interface), `peer` (one other node), `link` (one connection), `listener` and `greet`
-//! (how a connection is set up), `socket` (the only file that uses TCP), `tls` and [`certificates`] (who may connect).
+//! (how a connection is set up), `tunnel` (the way round a broken link), `socket` (the only file that uses TCP), `tls`
+//! and [`certificates`] (who may connect).
 //!
 //! This crate is internal: any release may change it. `ringwork-runtime` has the paths that earlier releases promised.
 
@@ -30,16 +31,19 @@ mod listener;
 mod names;
 pub mod network;
 mod peer;
+mod peer_slot;
 pub mod peer_state;
 mod pending;
 #[doc(hidden)]
 pub mod revocation;
+mod routes;
 #[doc(hidden)]
 pub mod secret;
 mod socket;
 mod tls;
 mod tolerant;
 mod transfer;
+mod tunnel;
 
 pub use error::{CallError, DialError, LinkError, NetworkError, SendError};
 pub use handler::{Channel, Incoming, LocalHello, NetworkHandler, Sender};
@@ -47,5 +51,6 @@ pub use identify_peer::Answering;
 pub use link::Responder;
 pub use network::{Network, NetworkLimits, NetworkOptions, PeerSpec};
 pub use ringwork_core::wire::handshake::{MemberCheck, RefusalReason, Refused, Welcome};
-pub use socket::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport, Transport};
+pub use routes::RouteFault;
+pub use socket::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport, Lookup, Transport};
 pub use transfer::{TransferReader, TransferStream, TransferWriter};

@@ -37,17 +37,19 @@ pub(super) struct LinkEnd {
     pub(super) why: String,
     /// The other side ended without a goodbye.
     pub(super) reset: bool,
+    /// The other side has said goodbye.
+    pub(super) is_goodbye: bool,
 }
 
 impl LinkEnd {
     /// An end that does not show whether the other process still runs.
     pub(super) fn because(why: impl Into<String>) -> Self {
-        Self { why: why.into(), reset: false }
+        Self { why: why.into(), reset: false, is_goodbye: false }
     }
 
     /// An end without a goodbye of the other side.
     pub(super) fn reset(why: impl Into<String>) -> Self {
-        Self { why: why.into(), reset: true }
+        Self { why: why.into(), reset: true, is_goodbye: false }
     }
 }
 

@@ -10,7 +10,9 @@ use super::network::Inner;
 use super::peer::{Connection, PeerMessage};
 use super::socket::{Acceptor, Socket, secure_inbound};
 use super::transfer::TransferStream;
+use super::tunnel::{self, TUNNELS_MAX};
 use actix::{Actor, ActorContext, Context, Handler};
+use ringwork_core::internal::features::{HELLO_IS_TUNNELLED, HELLO_TRIES_LARGE, HELLO_WANTS_TUNNEL};
 use ringwork_core::wire::handshake::{
     Agreed, FEATURE_RENEWAL, FEATURES, HandshakeRefusal, Hello, Local, MemberCheck, PROTOCOL_MAX,
     PROTOCOL_MIN, Purpose, RefusalReason, Refused, Welcome, judge,
@@ -79,6 +81,7 @@ async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
     let guests = PurposePermits {
         guests: Permits::new(limits.guests_max),
         transfers: Permits::new(limits.transfers_max),
+        tunnels: Permits::new(TUNNELS_MAX),
     };
     let guests = Arc::new(guests);
 
@@ -117,6 +120,7 @@ fn busy(inner: &Inner, why: &'static str) -> Refused {
 struct PurposePermits {
     guests: Arc<Permits>,
     transfers: Arc<Permits>,
+    tunnels: Arc<Permits>,
 }
 
 /// The decision about a greeting.
@@ -124,6 +128,7 @@ enum Verdict {
     Member(Agreed, Postbox<super::peer::Peer>, Channel),
     Guest(Agreed, Permit),
     Transfer(Agreed, Permit),
+    Tunnel(Agreed, Permit),
     Refused(Refused),
     /// From a member that this node will accept in a moment.
     TooSoon(Refused),
@@ -172,7 +177,10 @@ async fn handle_connection(
             // A member that this node has to connect to has knocked, so it is back.
             let peer = inner.peer(hello.node).filter(|_| refused.reason == RefusalReason::Direction);
             match peer {
-                Some(peer) => peer.post_control(PeerMessage::Nudge),
+                Some(peer) => {
+                    inner.note_caller(hello.node, from);
+                    peer.post_control(PeerMessage::Nudge);
+                }
                 // This process itself, checking whether it listens at that address.
                 None if refused.reason == RefusalReason::Ourselves
                     && inner.own_greetings.meet(&hello.name) => {}
@@ -187,19 +195,26 @@ async fn handle_connection(
         }
 
         Verdict::Member(agreed, peer, channel) => {
-            if welcome(inner, &mut socket, agreed).await {
+            if welcome(inner, &mut socket, &hello, agreed).await {
                 drop(handshake);
                 let name = hello.name;
                 let features = agreed.features;
                 let is_renewal = hello.features & FEATURE_RENEWAL != 0;
+                let is_tunnelled = hello.features & HELLO_IS_TUNNELLED != 0;
+                let place = Some(place);
                 let connection =
-                    Connection { socket, buffer, name, features, is_renewal, place: Some(place) };
+                    Connection { socket, buffer, name, features, is_renewal, is_tunnelled, place };
+                if !is_tunnelled {
+                    inner.note_caller(hello.node, from);
+                }
                 peer.post_control(PeerMessage::Accepted(channel, connection));
+            } else if hello.features & HELLO_TRIES_LARGE != 0 {
+                peer.post_control(PeerMessage::LargeMessageLost);
             }
         }
 
         Verdict::Transfer(agreed, transfer) => {
-            if welcome(inner, &mut socket, agreed).await {
+            if welcome(inner, &mut socket, &hello, agreed).await {
                 drop(handshake);
                 let place = Some((place, transfer));
                 let stream =
@@ -210,8 +225,17 @@ async fn handle_connection(
             }
         }
 
+        Verdict::Tunnel(agreed, permit) => {
+            if welcome(inner, &mut socket, &hello, agreed).await {
+                drop(handshake);
+                if let Err(error) = tunnel::serve(inner, socket, (place, permit)).await {
+                    tracing::debug!(from = hello.name, %error, "a tunnel was not opened");
+                }
+            }
+        }
+
         Verdict::Guest(agreed, guest) => {
-            if welcome(inner, &mut socket, agreed).await {
+            if welcome(inner, &mut socket, &hello, agreed).await {
                 drop(handshake);
                 let sender = Sender {
                     node: hello.node,
@@ -286,6 +310,14 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
         Err(refusal) => return Verdict::Refused(refusal.refused()),
     };
 
+    if hello.purpose == Purpose::Transfer && hello.features & HELLO_WANTS_TUNNEL != 0 {
+        return match permits.tunnels.take() {
+            Some(tunnel) if !inner.is_closing() => Verdict::Tunnel(agreed, tunnel),
+            Some(_) => Verdict::Refused(busy(inner, "it is stopping")),
+            None => Verdict::Refused(busy(inner, "too many tunnels")),
+        };
+    }
+
     if hello.purpose == Purpose::Transfer {
         return match permits.transfers.take() {
             Some(transfer) if !inner.is_closing() => Verdict::Transfer(agreed, transfer),
@@ -315,7 +347,7 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
     }
 }
 
-async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
+async fn welcome(inner: &Inner, socket: &mut Socket, hello: &Hello, agreed: Agreed) -> bool {
     let own = inner.context.handler.local();
     let welcome = Welcome {
         protocol: agreed.protocol,
@@ -326,6 +358,10 @@ async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
         boot: inner.options.boot,
         features: agreed.features,
     };
-    let sent = timeout(inner.context.limits.handshake_within, greet::welcome(socket, &welcome)).await;
-    matches!(sent, Ok(Ok(())))
+
+    let completed = async {
+        greet::welcome(socket, &welcome).await?;
+        if hello.features & HELLO_TRIES_LARGE != 0 { greet::answer_large(socket).await } else { Ok(()) }
+    };
+    matches!(timeout(inner.context.limits.handshake_within, completed).await, Ok(Ok(())))
 }

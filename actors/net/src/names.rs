@@ -1,62 +1,86 @@
-//! Resolves the host names of other nodes. While the name server is silent, a member is dialled where it was last
-//! found; the handshake checks who answers there. A name server that says "unknown" is believed.
+//! Resolves the host names of other nodes. While that fails, a member is dialled where it was last found; the handshake
+//! checks who answers there. The system does not tell a name server that is down from a name that is unknown.
 
 use super::error::DialError;
 use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
-use std::sync::Mutex;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Beyond this number, all names are forgotten.
 const NAMES_MAX: usize = 4096;
 
 /// What the members' names were last resolved to.
-static LAST_FOUND: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
+#[derive(Default)]
+pub(super) struct Names(Mutex<BTreeMap<String, Vec<SocketAddr>>>);
 
-/// The socket addresses of a host and a port. `is_member` says that the caller will check the identity of the node.
-pub(super) async fn resolve(
-    address: &str,
-    is_member: bool,
-    within: Duration,
-) -> Result<Vec<SocketAddr>, DialError> {
-    if let Ok(numeric) = address.parse() {
-        return Ok(vec![numeric]);
-    }
-    let found = tokio::time::timeout(within, tokio::net::lookup_host(address)).await.ok();
-    decide(address, is_member, found.map(|found| found.map(Vec::from_iter)), within)
+/// The addresses to dial.
+pub(super) struct Resolved {
+    pub(super) addresses: Vec<SocketAddr>,
+    /// Why they are only the last known ones.
+    pub(super) failure: Option<DialError>,
 }
 
-/// `found` is `None` if the name server has not answered in time.
-fn decide(
-    address: &str,
-    is_member: bool,
-    found: Option<io::Result<Vec<SocketAddr>>>,
-    within: Duration,
-) -> Result<Vec<SocketAddr>, DialError> {
-    let unresolved = |why: String| DialError::Unresolved { address: address.to_owned(), why };
-    let mut last_found = locked(&LAST_FOUND);
+impl Names {
+    /// Waits for the answer to a lookup. `is_member` says that the caller will check the identity of the node.
+    pub(super) async fn resolve(
+        &self,
+        address: &str,
+        is_member: bool,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+        within: Duration,
+    ) -> Result<Resolved, DialError> {
+        let silence =
+            || io::Error::other(format!("the name server has not answered within {} ms", within.as_millis()));
+        self.decide(
+            address,
+            is_member,
+            tokio::time::timeout(within, lookup).await.unwrap_or_else(|_| Err(silence())),
+        )
+    }
 
-    match found {
-        Some(Ok(found)) => {
-            if last_found.len() >= NAMES_MAX {
-                last_found.clear();
+    fn decide(
+        &self,
+        address: &str,
+        is_member: bool,
+        found: io::Result<Vec<SocketAddr>>,
+    ) -> Result<Resolved, DialError> {
+        match found {
+            Ok(addresses) => {
+                if is_member {
+                    self.with_room().insert(address.to_owned(), addresses.clone());
+                }
+                Ok(Resolved { addresses, failure: None })
             }
-            last_found.extend(is_member.then(|| (address.to_owned(), found.clone())));
-            Ok(found)
+            // It is no host with a port.
+            Err(source) if source.kind() == io::ErrorKind::InvalidInput => {
+                Err(DialError::Unreachable { address: address.to_owned(), source })
+            }
+            Err(error) => {
+                let failure = DialError::Unresolved { address: address.to_owned(), why: error.to_string() };
+                match locked(&self.0).get(address).filter(|_| is_member) {
+                    Some(addresses) => Ok(Resolved { addresses: addresses.clone(), failure: Some(failure) }),
+                    None => Err(failure),
+                }
+            }
         }
-        // It is no host with a port.
-        Some(Err(source)) if source.kind() == io::ErrorKind::InvalidInput => {
-            Err(DialError::Unreachable { address: address.to_owned(), source })
+    }
+
+    /// The member with this address has connected from `host`. After a restart, nothing else may be known of it.
+    pub(super) fn note_caller(&self, address: &str, host: IpAddr) {
+        if let Some(port) = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
+            self.with_room().entry(address.to_owned()).or_insert_with(|| vec![SocketAddr::new(host, port)]);
         }
-        Some(Err(error)) => {
-            last_found.remove(address);
-            Err(unresolved(error.to_string()))
+    }
+
+    fn with_room(&self) -> MutexGuard<'_, BTreeMap<String, Vec<SocketAddr>>> {
+        let mut last_found = locked(&self.0);
+        if last_found.len() >= NAMES_MAX {
+            last_found.clear();
         }
-        None => last_found.get(address).filter(|_| is_member).cloned().ok_or_else(|| {
-            unresolved(format!("the name server has not answered within {} ms", within.as_millis()))
-        }),
+        last_found
     }
 }
 
@@ -65,16 +89,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_silent_name_server_is_passed_over_and_only_for_members() {
-        let at = vec![SocketAddr::from(([10, 0, 0, 2], 8099))];
-        let resolved = |is_member, found| decide("n2.test:8099", is_member, found, Duration::from_secs(3));
-        assert!(resolved(true, None).unwrap_err().to_string().contains("name server has not answered"));
+    fn only_a_member_is_dialled_at_its_last_address() {
+        let at = |host| vec![SocketAddr::from(([10, 0, 0, host], 8099))];
+        let names = Names::default();
+        let resolved =
+            |is_member, found| names.decide("n2.test:8099", is_member, found).map(|it| it.addresses).ok();
+        let failure = || Err(io::Error::other("try again"));
+        assert_eq!(resolved(true, failure()), None);
 
-        assert_eq!(resolved(true, Some(Ok(at.clone()))).unwrap(), at);
-        assert_eq!(resolved(true, None).unwrap(), at);
-        assert!(resolved(false, None).is_err());
+        names.note_caller("n2.test:8099", [10, 0, 0, 1].into());
+        assert_eq!(resolved(true, failure()), Some(at(1)));
 
-        assert!(resolved(true, Some(Err(io::Error::other("unknown")))).is_err());
-        assert!(resolved(true, None).is_err());
+        assert_eq!(resolved(true, Ok(at(2))), Some(at(2)));
+        assert_eq!((resolved(true, failure()), resolved(false, failure())), (Some(at(2)), None));
     }
 }

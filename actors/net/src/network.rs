@@ -8,7 +8,8 @@ use super::handler::{Channel, Incoming, NetworkHandler};
 use super::identify_peer::OwnGreetings;
 use super::link::Link;
 use super::listener::{Listener, StopListening};
-use super::peer::{Peer, PeerMessage, PeerSlot};
+use super::peer::{Peer, PeerMessage};
+use super::peer_slot::PeerSlot;
 use super::socket::{self, Transport};
 use super::{greet, guest};
 use arc_swap::ArcSwap;
@@ -155,12 +156,12 @@ impl OpenLink {
     }
 }
 
-struct Entry {
-    node: NodeId,
-    slot: Arc<PeerSlot>,
+pub(super) struct Entry {
+    pub(super) node: NodeId,
+    pub(super) slot: Arc<PeerSlot>,
     peer: Postbox<Peer>,
-    name: String,
-    address: String,
+    pub(super) name: String,
+    pub(super) address: String,
 }
 
 pub(super) struct Inner {
@@ -170,7 +171,7 @@ pub(super) struct Inner {
     pub(super) randomness: Randomness,
     local_address: SocketAddr,
     /// Sorted by node.
-    peers: ArcSwap<Vec<Entry>>,
+    pub(super) peers: ArcSwap<Vec<Entry>>,
     listener: OnceLock<Postbox<Listener>>,
     guests: Mutex<BTreeMap<u64, Arc<Link>>>,
     serials: AtomicU64,
@@ -208,6 +209,11 @@ impl Inner {
     /// A number that no other connection of this process has.
     pub(super) fn next_serial(&self) -> u64 {
         self.serials.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The shard for one more connection.
+    pub(super) fn next_shard(&self) -> usize {
+        self.shards.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Whether the network is being closed.
@@ -279,9 +285,8 @@ impl Inner {
                     Entry { node, slot: entry.slot.clone(), peer: entry.peer.clone(), name, address }
                 }
                 None => {
-                    let slot = PeerSlot::new();
-                    let shard = self.shards.fetch_add(1, Ordering::Relaxed);
-                    let peer = Peer::start(self.clone(), spec, slot.clone(), shard);
+                    let slot = Arc::<PeerSlot>::default();
+                    let peer = Peer::start(self.clone(), spec, slot.clone(), self.next_shard());
                     Entry { node, slot, peer, name, address }
                 }
             });
@@ -293,12 +298,6 @@ impl Inner {
         }
         self.context.peers.store(after.len(), Ordering::Relaxed);
         self.peers.store(Arc::new(after));
-    }
-
-    /// The address of a peer.
-    pub(super) fn address_of(&self, node: NodeId) -> Option<String> {
-        let peers = self.peers.load();
-        find(&peers, node).map(|entry| entry.address.clone())
     }
 
     /// The greeting to a node.
@@ -321,7 +320,7 @@ impl Inner {
     }
 }
 
-fn find(entries: &[Entry], node: NodeId) -> Option<&Entry> {
+pub(super) fn find(entries: &[Entry], node: NodeId) -> Option<&Entry> {
     let place = entries.binary_search_by(|entry| entry.node.cmp(&node)).ok()?;
     entries.get(place)
 }

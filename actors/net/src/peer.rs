@@ -3,28 +3,30 @@
 //! opens the control connection, knowing that this will be refused. So a node that comes back gets its connections at
 //! once and not after a pause, and both sides can report why they are not connected. Only this module tells the handler
 //! about opened and ended connections, so these calls are in order. It does not know the content of messages.
+//!
+//! A member that is up and cannot be dialled is reached through a tunnel, until the direct route works again.
 
 use super::carrier::Carrier;
 use super::error::DialError;
-use super::greet;
 use super::handler::{Channel, Sender};
 use super::link::{Link, LinkEnd};
 use super::network::{Inner, PeerSpec};
+use super::peer_slot::PeerSlot;
+use super::routes::RouteFault;
 use super::socket::Socket;
+use super::tunnel::{self, RELAYS_TRIED_MAX, Relay};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
-use arc_swap::ArcSwapOption;
 use bytes::BytesMut;
+use ringwork_core::internal::features::HELLO_TRIES_LARGE;
 use ringwork_core::internal::scale::FAN_OUT_MAX;
-use ringwork_core::wire::handshake::{
-    FEATURE_RENEWAL, FEATURES, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Purpose, RefusalReason, Welcome,
-};
+use ringwork_core::wire::handshake::{FEATURE_RENEWAL, FEATURES, Purpose, RefusalReason, Welcome};
 use ringwork_platform::delayed_warning::DelayedWarning;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::{Permit, Postbox, Posted};
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Moment;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -35,82 +37,9 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 const RETIRED_FOR: Duration = Duration::from_secs(600);
 /// Time limit for the goodbyes of a peer that is being stopped.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
-
-/// The state of a peer that senders read without a lock: its connections and the last failure. It also contains what
-/// each of the two connections needs to know about the other.
-pub(super) struct PeerSlot {
-    links: [ArcSwapOption<Link>; 2],
-    /// When any data was last received, in microseconds of the clock; 0 for never.
-    heard_us: AtomicU64,
-    /// When each connection last received data after a silence; likewise.
-    heard_again_us: [AtomicU64; 2],
-    /// For each connection the version of this node's certificate that it uses; 0 for none.
-    certificates: [AtomicU64; 2],
-    failures: Mutex<[Option<String>; 2]>,
-}
-
-impl PeerSlot {
-    /// A peer without connections.
-    pub(super) fn new() -> Arc<Self> {
-        let (links, heard_us, heard_again_us, certificates) = Default::default();
-        Arc::new(Self { links, heard_us, heard_again_us, certificates, failures: Mutex::default() })
-    }
-
-    /// The connection of this kind, if there is one.
-    pub(super) fn link(&self, channel: Channel) -> &ArcSwapOption<Link> {
-        &self.links[channel as usize]
-    }
-
-    /// The version of this node's certificate that a connection uses; 0 for none.
-    pub(super) fn certificate_version(&self, channel: Channel) -> u64 {
-        self.certificates[channel as usize].load(Ordering::Acquire)
-    }
-
-    /// Data has arrived on either connection.
-    pub(super) fn heard(&self, now: Moment) {
-        self.heard_us.store(microseconds(now), Ordering::Relaxed);
-    }
-
-    /// When data last arrived on either connection.
-    pub(super) fn last_heard(&self) -> Option<Moment> {
-        moment(self.heard_us.load(Ordering::Relaxed))
-    }
-
-    /// Data has arrived on `channel` after a silence. The other connection has to receive data soon, or it is closed.
-    pub(super) fn heard_again(&self, channel: Channel, now: Moment) {
-        self.heard_again_us[channel as usize].store(microseconds(now), Ordering::Release);
-        if let Some(other) = self.link(channel.other()).load_full() {
-            other.rouse();
-        }
-    }
-
-    /// When the connection other than `channel` last received data after a silence.
-    pub(super) fn other_heard_again(&self, channel: Channel) -> Option<Moment> {
-        moment(self.heard_again_us[channel.other() as usize].load(Ordering::Acquire))
-    }
-
-    /// The last failure, while there is no connection.
-    pub(super) fn failure(&self, channel: Channel) -> Option<String> {
-        let failures = locked(&self.failures);
-        failures[channel as usize].clone()
-    }
-
-    /// Stores the last failure. Returns whether it differs from the previous one.
-    fn note(&self, channel: Channel, failure: Option<String>) -> bool {
-        let mut failures = locked(&self.failures);
-        let is_new = failures[channel as usize] != failure;
-        failures[channel as usize] = failure;
-        is_new
-    }
-}
-
-fn microseconds(moment: Moment) -> u64 {
-    u64::try_from(moment.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn moment(microseconds: u64) -> Option<Moment> {
-    (microseconds > 0).then(|| Moment::from_micros(microseconds))
-}
+/// The backoff of the attempts to replace a tunnel by the direct route.
+const FAILBACK_MIN: Duration = Duration::from_secs(1);
+const FAILBACK_MAX: Duration = Duration::from_secs(10);
 
 /// A connection after its handshake.
 pub(super) struct Connection {
@@ -124,6 +53,8 @@ pub(super) struct Connection {
     pub(super) features: u64,
     /// It replaces a connection that still works.
     pub(super) is_renewal: bool,
+    /// It goes through a third node.
+    pub(super) is_tunnelled: bool,
     /// The permit for an accepted connection; `None` for one that this node has opened.
     pub(super) place: Option<Permit>,
 }
@@ -136,6 +67,8 @@ pub(super) enum PeerMessage {
     Accepted(Channel, Connection),
     /// The connection with this serial number has ended.
     Ended(Channel, u64, LinkEnd),
+    /// The other node has connected, and the exchange of a large message has failed.
+    LargeMessageLost,
     /// Connect now.
     Nudge,
     /// Replace a connection that works by one with the present certificate.
@@ -183,6 +116,12 @@ struct Line {
     /// Set while the other node does not know this one as a member of its cluster. That is normal for a moment while
     /// one of them joins.
     unknown: DelayedWarning,
+    /// The relay of the attempt that is under way.
+    relay: Option<Relay>,
+    /// How many of the next attempts go through a relay.
+    tunnels_due: usize,
+    /// The last connection has broken, perhaps at a large message. The next one has to carry one before it is used.
+    is_doubted: bool,
 }
 
 /// The actor that opens, replaces and restores the two connections to one other member.
@@ -194,6 +133,8 @@ pub(super) struct Peer {
     /// The shard that runs the request connection.
     shard: usize,
     lines: [Line; 2],
+    /// Counts the tunnels, so that relays take turns.
+    relay_turn: usize,
     /// Replaced connections that still deliver replies.
     retired: Vec<Arc<Link>>,
     stopping: Option<oneshot::Sender<()>>,
@@ -215,6 +156,7 @@ impl Peer {
             me: Some(me),
             shard,
             lines: Default::default(),
+            relay_turn: shard,
             retired: Vec::new(),
             stopping: None,
         })
@@ -246,46 +188,74 @@ impl Peer {
         if !self.inner.spawner.complete() {
             return self.dial_later(channel, ctx);
         }
-        self.begin_dialling(channel, false);
+
+        let relay = if self.line(channel).tunnels_due > 0 { self.next_relay() } else { None };
+        let line = self.line(channel);
+        line.tunnels_due = if relay.is_some() { line.tunnels_due - 1 } else { 0 };
+        self.begin_dialling(channel, relay);
+    }
+
+    fn next_relay(&mut self) -> Option<Relay> {
+        let mut relays = self.inner.relays_to(self.spec.node);
+        self.relay_turn = self.relay_turn.wrapping_add(1);
+        (!relays.is_empty()).then(|| relays.swap_remove(self.relay_turn % relays.len()))
+    }
+
+    /// Lets the next attempts go through relays. Returns whether there are any.
+    fn plan_tunnels(&mut self, channel: Channel) -> bool {
+        let relays = if self.dials() { self.inner.relays_to(self.spec.node).len() } else { 0 };
+        self.line(channel).tunnels_due = relays.min(RELAYS_TRIED_MAX);
+        relays > 0
     }
 
     /// Replaces a connection, if this side opens it. It is used until the new one works.
-    fn renew(&mut self, channel: Channel) {
+    fn renew(&mut self, channel: Channel, relay: Option<Relay>) {
         let dials = self.dials();
         let stops = self.stopping.is_some();
         let line = self.line(channel);
         if dials && !stops && line.up.is_some() && line.dialling.is_none() {
-            self.begin_dialling(channel, true);
+            self.begin_dialling(channel, relay);
         }
     }
 
-    fn begin_dialling(&mut self, channel: Channel, is_renewal: bool) {
+    /// Tries to replace a tunnel by the direct route, for as long as the tunnel is used.
+    fn fail_back_after(&mut self, pause: Duration, channel: Channel, ctx: &mut Context<Self>) {
+        let tunnel = self.line(channel).up;
+        ctx.run_later(pause, move |peer, ctx| {
+            if peer.line(channel).up == tunnel {
+                peer.renew(channel, None);
+                peer.fail_back_after(FAILBACK_MAX.min(2 * pause), channel, ctx);
+            }
+        });
+    }
+
+    fn begin_dialling(&mut self, channel: Channel, relay: Option<Relay>) {
         debug_assert!(self.lines[channel as usize].dialling.is_none(), "already connecting on this channel");
         let Some(me) = self.me.clone() else { return };
-        let local = self.inner.context.handler.local();
-        let options = &self.inner.options;
-        let hello = Hello {
-            protocol_min: PROTOCOL_MIN,
-            protocol_max: PROTOCOL_MAX,
-            cluster: local.cluster,
-            ring_size: local.ring_size,
-            node: options.node,
-            name: options.name.clone(),
-            boot: options.boot,
-            whom: Some(self.spec.node),
-            purpose: match channel {
-                Channel::Control => Purpose::Control,
-                Channel::Request => Purpose::Request,
-            },
-            features: if is_renewal { FEATURES | FEATURE_RENEWAL } else { FEATURES },
+        let purpose = match channel {
+            Channel::Control => Purpose::Control,
+            Channel::Request => Purpose::Request,
         };
+        let mut hello = self.inner.hello(purpose, Some(self.spec.node));
+        let is_renewal = self.line(channel).up.is_some();
+        let is_tunnelled = self.slot.is_tunnelled(channel);
+        if is_renewal {
+            hello.features |= FEATURE_RENEWAL;
+        }
+        if self.line(channel).is_doubted || is_tunnelled || relay.is_some() {
+            hello.features |= HELLO_TRIES_LARGE;
+        }
+
+        // Only a tunnel without encryption may be replaced by a connection without it.
+        let may_be_plain = !is_renewal || (is_tunnelled && self.slot.certificate_version(channel) == 0);
+        let inner = self.inner.clone();
+        let transport = &inner.options.transport;
+        let transport = if may_be_plain { transport.clone() } else { transport.only_secured() };
 
         let address = self.spec.address.clone();
-        let within = self.inner.context.limits.handshake_within;
-        let transport = &self.inner.options.transport;
-        let transport = if is_renewal { transport.only_secured() } else { transport.clone() };
+        self.line(channel).relay = relay.clone();
         self.line(channel).dialling = Some(spawn(async move {
-            let dialled = greet::dial(&transport, &address, &hello, within).await;
+            let dialled = tunnel::dial(&inner, &transport, relay.as_ref(), &address, &hello).await;
             me.post_control(PeerMessage::Dialled(channel, dialled));
         }));
     }
@@ -318,16 +288,38 @@ impl Peer {
         ctx: &mut Context<Self>,
     ) {
         self.line(channel).dialling = None;
+        let relay = self.line(channel).relay.take();
         match result {
             Ok((socket, buffer, welcome)) => {
                 let name = welcome.name;
                 let features = welcome.features & FEATURES;
                 let is_renewal = self.line(channel).up.is_some();
-                let connection = Connection { socket, buffer, name, features, is_renewal, place: None };
+                let is_tunnelled = relay.is_some();
+                let connection =
+                    Connection { socket, buffer, name, features, is_renewal, is_tunnelled, place: None };
                 self.install_connection(channel, connection, ctx);
+
+                if let Some(relay) = relay {
+                    tracing::warn!(
+                        peer = self.spec.name,
+                        relay = relay.name,
+                        channel = channel.name(),
+                        "the direct route does not work, so the connection goes through another node"
+                    );
+                    self.fail_back_after(FAILBACK_MIN, channel, ctx);
+                }
             }
             Err(error) if self.line(channel).up.is_some() => {
                 tracing::debug!(peer = self.spec.name, channel = channel.name(), %error, "a connection is not renewed");
+            }
+            // Operators are told why the direct route fails. The next attempt on it shows any refusal, too.
+            Err(error) if relay.is_some() => {
+                tracing::debug!(peer = self.spec.name, channel = channel.name(), %error, "a tunnel is not opened");
+                if self.line(channel).tunnels_due > 0 {
+                    self.dial(channel, ctx);
+                } else {
+                    self.dial_later(channel, ctx);
+                }
             }
             Err(error) => {
                 let peer = &self.spec.name;
@@ -358,6 +350,7 @@ impl Peer {
                 }
 
                 let now = self.inner.context.clock.moment();
+                *locked(&self.slot.route_fault) = RouteFault::of(&error);
                 // A lasting failure is logged only once.
                 let is_new = self.slot.note(channel, Some(text.clone()));
                 let unknown = &mut self.lines[channel as usize].unknown;
@@ -372,7 +365,11 @@ impl Peer {
                     tracing::debug!(peer, channel = channel_name, error = text, "not connected yet");
                 }
 
-                self.dial_later(channel, ctx);
+                if error.may_be_the_route() && self.plan_tunnels(channel) {
+                    self.dial(channel, ctx);
+                } else {
+                    self.dial_later(channel, ctx);
+                }
             }
         }
     }
@@ -407,14 +404,21 @@ impl Peer {
         let line = self.line(channel);
         line.up = Some((serial, context.clock.moment()));
         line.unknown.over();
-        self.slot.note(channel, None);
-        self.slot.link(channel).store(Some(link.clone()));
+        line.is_doubted = false;
+        line.tunnels_due = 0;
         let version = connection.socket.certificate_version();
-        self.slot.certificates[channel as usize].store(version, Ordering::Release);
+        let is_tunnelled = connection.is_tunnelled;
+        self.slot.open(link.clone(), version, is_tunnelled);
 
         context.telemetry.links_opened.increment();
         let is_encrypted = version > 0;
-        tracing::info!(peer = self.spec.name, channel = channel.name(), is_encrypted, "connected");
+        tracing::info!(
+            peer = self.spec.name,
+            channel = channel.name(),
+            is_encrypted,
+            is_tunnelled,
+            "connected"
+        );
         if !is_renewal {
             context.handler.connected(self.spec.node, channel);
         }
@@ -461,17 +465,18 @@ impl Peer {
 
     /// Records that a connection has ended.
     fn record_end(&mut self, channel: Channel, serial: u64, end: &LinkEnd) {
-        let slot = self.slot.link(channel);
-        if let Some(link) = slot.load_full()
+        // The reset of a tunnel may come from the relay, so it says nothing about the peer's process.
+        let is_reset = end.reset && !self.slot.is_tunnelled(channel);
+        if let Some(link) = self.slot.link(channel).load_full()
             && link.serial == serial
         {
-            slot.store(None);
+            self.slot.close(channel);
             link.end();
         }
         self.inner.context.telemetry.links_lost.increment();
         tracing::info!(peer = self.spec.name, channel = channel.name(), why = end.why, "connection ended");
         self.slot.note(channel, Some(end.why.clone()));
-        self.inner.context.handler.lost(self.spec.node, channel, &end.why, end.reset);
+        self.inner.context.handler.lost(self.spec.node, channel, &end.why, is_reset);
     }
 
     fn on_link_end(&mut self, channel: Channel, serial: u64, end: LinkEnd, ctx: &mut Context<Self>) {
@@ -486,6 +491,12 @@ impl Peer {
             }
             _ => return,
         }
+
+        line.is_doubted = !end.is_goodbye;
+        if self.slot.is_tunnelled(channel) || self.inner.context.handler.answers_only_others(self.spec.node) {
+            self.plan_tunnels(channel);
+        }
+
         self.record_end(channel, serial, &end);
         if self.stopping.is_some() {
             self.stop_if_alone(ctx);
@@ -567,6 +578,10 @@ impl Handler<Posted<PeerMessage>> for Peer {
             PeerMessage::Dialled(channel, result) => self.on_dial_result(channel, result, ctx),
             PeerMessage::Accepted(channel, connection) => self.install_connection(channel, connection, ctx),
             PeerMessage::Ended(channel, serial, end) => self.on_link_end(channel, serial, end, ctx),
+            PeerMessage::LargeMessageLost => {
+                let error = DialError::LargeMessagesLost { address: self.spec.address.clone() };
+                *locked(&self.slot.route_fault) = RouteFault::of(&error);
+            }
             PeerMessage::Nudge => {
                 for channel in Channel::ALL {
                     self.slot.link(channel).load().iter().for_each(|link| link.doubt());
@@ -574,7 +589,10 @@ impl Handler<Posted<PeerMessage>> for Peer {
                     self.dial(channel, ctx);
                 }
             }
-            PeerMessage::Renew(channel) => self.renew(channel),
+            PeerMessage::Renew(channel) => {
+                let relay = if self.slot.is_tunnelled(channel) { self.next_relay() } else { None };
+                self.renew(channel, relay);
+            }
             PeerMessage::Spec(spec) => {
                 let moved = spec.address != self.spec.address;
                 self.spec = spec;

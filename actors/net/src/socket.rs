@@ -2,20 +2,23 @@
 //! whether a connection is encrypted, and nothing about the data. Simulations provide another [`Transport`].
 
 use super::certificates::{Certificates, Holder};
+use super::error::DialError;
+use super::names::{Names, Resolved};
 use super::tls::{self, Secured};
 use ringwork_core::internal::advice::PROGRAM;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 /// The transport for connections between nodes. Cheap to clone.
 #[derive(Clone)]
-pub struct Transport(Kind);
+pub struct Transport(Kind, Arc<Names>);
 
 #[derive(Clone)]
 enum Kind {
@@ -31,13 +34,13 @@ enum Kind {
 impl Transport {
     /// TCP of the operating system.
     pub fn tcp() -> Self {
-        Self(Kind::Tcp)
+        Self(Kind::Tcp, Arc::default())
     }
 
     /// TCP with TLS, as far as this node and the others have certificates. Without them, connections are not encrypted
     /// until [`Certificates::require`] refuses such connections.
     pub fn secured(certificates: Arc<Certificates>) -> Self {
-        Self(Kind::Secured { certificates, only: false })
+        Self(Kind::Secured { certificates, only: false }, Arc::default())
     }
 
     /// The certificates, if there can be any.
@@ -52,15 +55,40 @@ impl Transport {
     pub(super) fn only_secured(&self) -> Self {
         match &self.0 {
             Kind::Secured { certificates, .. } => {
-                Self(Kind::Secured { certificates: certificates.clone(), only: true })
+                Self(Kind::Secured { certificates: certificates.clone(), only: true }, self.1.clone())
             }
             _ => self.clone(),
         }
     }
 
-    /// Whether its addresses are those of the operating system.
-    pub(super) fn is_tcp(&self) -> bool {
-        !matches!(self.0, Kind::Given(_))
+    fn only_encrypts(&self) -> bool {
+        matches!(self.0, Kind::Secured { only: true, .. }) || self.requires_certificates()
+    }
+
+    /// The socket addresses of a host and a port. `is_member` says that the caller will check the identity of the node.
+    pub(super) async fn look_up(
+        &self,
+        address: &str,
+        is_member: bool,
+        within: Duration,
+    ) -> Result<Resolved, DialError> {
+        let Self(kind, names) = self;
+        match (kind, address.parse()) {
+            (Kind::Given(transport), _) => match transport.look_up(address) {
+                Some(lookup) => names.resolve(address, is_member, lookup, within).await,
+                None => Ok(Resolved { addresses: Vec::new(), failure: None }),
+            },
+            (_, Ok(numeric)) => Ok(Resolved { addresses: vec![numeric], failure: None }),
+            (_, Err(_)) => {
+                let lookup = async { tokio::net::lookup_host(address).await.map(Vec::from_iter) };
+                names.resolve(address, is_member, lookup, within).await
+            }
+        }
+    }
+
+    /// See [`Names::note_caller`].
+    pub(super) fn note_caller(&self, address: &str, host: IpAddr) {
+        self.1.note_caller(address, host);
     }
 
     /// Whether connections without encryption are refused.
@@ -70,7 +98,7 @@ impl Transport {
 
     /// Another transport that delivers bytes in order, such as a simulated network.
     pub fn given(transport: Arc<dyn GivenTransport>) -> Self {
-        Self(Kind::Given(transport))
+        Self(Kind::Given(transport), Arc::default())
     }
 }
 
@@ -101,7 +129,18 @@ pub trait GivenTransport: Send + Sync {
     fn connect(&self, address: &str) -> Dialling;
     /// Binds to an address. Returns the address that it is bound to.
     fn bind(&self, address: SocketAddr) -> io::Result<(Box<dyn GivenListener>, SocketAddr)>;
+
+    /// Asks the transport's name server, if it has one.
+    #[doc(hidden)]
+    fn look_up(&self, address: &str) -> Option<Lookup> {
+        let _ = address;
+        None
+    }
 }
+
+/// The future answer of a name server.
+#[doc(hidden)]
+pub type Lookup = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// Accepts connections of another transport than TCP.
 pub trait GivenListener: Send {
@@ -149,28 +188,50 @@ pub(super) async fn connect(
     address: &str,
     resolved: &[SocketAddr],
 ) -> io::Result<Socket> {
+    check_own_certificate(transport)?;
+    match secure_outbound(transport, connect_plain(transport, address, resolved).await?).await? {
+        Some(socket) => Ok(socket),
+        None => connect_plain(transport, address, resolved).await,
+    }
+}
+
+/// The same without encryption.
+pub(super) async fn connect_plain(
+    transport: &Transport,
+    address: &str,
+    resolved: &[SocketAddr],
+) -> io::Result<Socket> {
     match &transport.0 {
-        Kind::Tcp => connect_tcp(resolved).await.map(Socket::Tcp),
-        Kind::Secured { certificates, only } => {
-            let only = *only || certificates.is_required();
-            let Some(own) = certificates.current() else {
-                if only {
-                    return Err(no_certificate(certificates));
-                }
-                return connect_tcp(resolved).await.map(Socket::Tcp);
-            };
-            match Secured::connect(connect_tcp(resolved).await?, &own).await {
-                Ok(mut secured) => {
-                    secured.watch_revocations(certificates).map(|()| Socket::Secured(Box::new(secured)))
-                }
-                // A node that has no certificate yet.
-                Err(error) if !only && tls::speaks_no_tls(&error) => {
-                    connect_tcp(resolved).await.map(Socket::Tcp)
-                }
-                Err(error) => Err(tls::explained(error)),
-            }
-        }
+        Kind::Tcp | Kind::Secured { .. } => connect_tcp(resolved).await.map(Socket::Tcp),
         Kind::Given(transport) => transport.connect(address).await.map(Socket::Given),
+    }
+}
+
+fn check_own_certificate(transport: &Transport) -> io::Result<()> {
+    match transport.certificates() {
+        Some(certificates) if transport.only_encrypts() && certificates.current().is_none() => {
+            Err(no_certificate(certificates))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Encrypts a new connection if this node has a certificate. Returns `None` if the other node has none yet, and the
+/// caller may connect again without encryption.
+pub(super) async fn secure_outbound(transport: &Transport, plain: Socket) -> io::Result<Option<Socket>> {
+    check_own_certificate(transport)?;
+    let own = transport.certificates().and_then(|certificates| Some((certificates, certificates.current()?)));
+    let (stream, certificates, own) = match (plain, own) {
+        (Socket::Tcp(stream), Some((certificates, own))) => (stream, certificates, own),
+        (plain, _) => return Ok(Some(plain)),
+    };
+
+    match Secured::connect(stream, &own).await {
+        Ok(mut secured) => {
+            secured.watch_revocations(certificates).map(|()| Some(Socket::Secured(Box::new(secured))))
+        }
+        Err(error) if !transport.only_encrypts() && tls::speaks_no_tls(&error) => Ok(None),
+        Err(error) => Err(tls::explained(error)),
     }
 }
 
@@ -236,6 +297,14 @@ impl Acceptor {
 }
 
 impl Socket {
+    /// Ends the encryption, and keeps the connection. Nothing may be on its way in either direction.
+    pub(super) fn into_plain(self) -> io::Result<Self> {
+        match self {
+            Self::Secured(mut secured) => TcpStream::from_std(secured.detach()?).map(Self::Tcp),
+            plain => Ok(plain),
+        }
+    }
+
     /// Detaches the connection from this thread.
     pub(super) fn into_portable(self) -> io::Result<Portable> {
         match self {

@@ -3,14 +3,16 @@
 //! message larger than one part is sent in consecutive parts, because no other message has to pass it. Readers and
 //! writers are notified of each part, because the largest messages take longer than the timeout for silence.
 
-use super::error::{CallError, SendError};
-use super::greet;
+use super::error::{CallError, DialError, SendError};
+use super::handler::Channel;
 use super::network::{Inner, Network};
 use super::socket::{Portable, Socket};
+use super::tunnel::{self, RELAYS_TRIED_MAX};
 use crate::families;
 use bytes::{Bytes, BytesMut};
 use ringwork_core::handoff::message::VERSION;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::features::HELLO_TRIES_LARGE;
 use ringwork_core::limits::{FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, PART_BYTES};
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::frame::{self, FrameDecoder, FrameHeader, FrameKind, HEADER_BYTES, encode_into};
@@ -19,6 +21,7 @@ use ringwork_core::wire::parts::{PartedIn, PartedOut};
 use ringwork_platform::post::Permit;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::timeout;
@@ -40,7 +43,18 @@ pub struct TransferStream {
 /// State that both halves keep until they are dropped.
 struct Shared {
     inner: Arc<Inner>,
+    peer: NodeId,
     _place: Option<(Permit, Permit)>,
+}
+
+impl Shared {
+    /// The error for a read or a write that has taken too long. The cause may be that large packets are lost.
+    fn stalled(&self) -> io::Error {
+        if let Some((slot, _)) = self.inner.slot_and_address_of(self.peer) {
+            slot.has_stalled_transfer.store(true, Ordering::Relaxed);
+        }
+        io::ErrorKind::TimedOut.into()
+    }
 }
 
 /// The receiving half.
@@ -73,7 +87,13 @@ impl TransferStream {
     ) -> io::Result<Self> {
         let portable = socket.into_portable()?;
         let takes_parts = features & FEATURE_PARTS != 0;
-        Ok(Self { peer, portable, buffer, takes_parts, shared: Arc::new(Shared { inner, _place: place }) })
+        Ok(Self {
+            peer,
+            portable,
+            buffer,
+            takes_parts,
+            shared: Arc::new(Shared { inner, peer, _place: place }),
+        })
     }
 
     /// The other node.
@@ -98,10 +118,6 @@ impl TransferStream {
 
 fn refused(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
-}
-
-fn late() -> io::Error {
-    io::ErrorKind::TimedOut.into()
 }
 
 impl TransferReader {
@@ -134,7 +150,7 @@ impl TransferReader {
                 self.buffer.reserve(self.buffer.len().clamp(READ_BYTES, FRAME_BYTES_MAX));
             }
             let read = timeout(within, self.half.read_buf(&mut self.buffer)).await;
-            let count = read.map_err(|_| late())??;
+            let count = read.map_err(|_| self.shared.stalled())??;
             if count == 0 {
                 let whole = self.decoder.finish(&self.buffer);
                 return whole.map(|()| None).map_err(|cut| refused(cut.to_string()));
@@ -223,7 +239,7 @@ impl TransferWriter {
             self.half.write_all(&self.out).await?;
             self.half.flush().await
         });
-        written.await.map_err(|_| late())??;
+        written.await.map_err(|_| self.shared.stalled())??;
         let telemetry = &self.shared.inner.context.telemetry;
         telemetry.frames_sent.add(frames);
         telemetry.link_writes.increment();
@@ -241,14 +257,36 @@ impl TransferWriter {
 }
 
 impl Network {
-    /// Connects to a peer for a transfer. Runs on the calling thread, which must be a tokio thread.
+    /// Connects to a peer for a transfer, through a tunnel if the direct route does not work. Runs on the calling
+    /// thread, which must be a tokio thread.
     pub async fn dial_transfer(&self, to: NodeId) -> Result<TransferStream, CallError> {
         let inner = self.inner();
-        let address = inner.address_of(to).ok_or(CallError::Send(SendError::NotConnected))?;
-        let hello = inner.hello(Purpose::Transfer, Some(to));
-        let within = inner.context.limits.handshake_within;
-        let (socket, buffer, welcome) =
-            greet::dial(&inner.options.transport, &address, &hello, within).await?;
+        let (slot, address) =
+            inner.slot_and_address_of(to).ok_or(CallError::Send(SendError::NotConnected))?;
+        let mut hello = inner.hello(Purpose::Transfer, Some(to));
+        if slot.has_stalled_transfer.load(Ordering::Relaxed) {
+            hello.features |= HELLO_TRIES_LARGE;
+        }
+        let dial = async |relay| tunnel::dial(inner, &inner.options.transport, relay, &address, &hello).await;
+
+        let mut relays = inner.relays_to(to);
+        let turn = inner.next_serial() as usize % relays.len().max(1);
+        relays.rotate_left(turn);
+        let mut relays = relays.iter().take(RELAYS_TRIED_MAX);
+
+        // A transfer begins with the route that requests take. If no route works, the first one has the reason.
+        let first = if slot.is_tunnelled(Channel::Request) { relays.next() } else { None };
+        let mut dialled = dial(first).await;
+        if first.is_none() && dialled.is_ok() {
+            slot.has_stalled_transfer.store(false, Ordering::Relaxed);
+        }
+        while dialled.as_ref().is_err_and(DialError::may_be_the_route)
+            && let Some(relay) = relays.next()
+        {
+            dialled = dial(Some(relay)).await.or(dialled);
+        }
+
+        let (socket, buffer, welcome) = dialled?;
         let lost = |_| CallError::Link(super::error::LinkError::Lost);
         let features = welcome.features & FEATURES;
         TransferStream::new(inner.clone(), to, features, socket, buffer, None).map_err(lost)

@@ -6,22 +6,23 @@
 //! loss appears as delay. So data is never duplicated or reordered within a connection, but often is across
 //! connections.
 
+mod transport;
+
 use crate::trace::Trace;
 use ringwork_core::module::testing::Draw;
-use ringwork_net::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport};
+use ringwork_net::{Accepted, GivenTransport};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::Future;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
+use transport::NodeTransport;
 
 /// Bytes that one direction of a connection holds before its writer has to wait.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
+/// What passes a link with a wrong MTU.
+const SMALL_BYTES_MAX: usize = 1400;
 /// The delay after the first loss of a packet. It doubles with each further loss.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
@@ -90,6 +91,10 @@ struct Inner {
     local: BTreeMap<(u16, u16), LinkQuality>,
     /// The links that are cut, with the time of the cut.
     cut: BTreeMap<(u16, u16), Instant>,
+    /// The links that lose large packets.
+    narrow: BTreeSet<(u16, u16)>,
+    /// The nodes whose name server does not answer.
+    without_names: BTreeSet<u16>,
     without_power: BTreeSet<u16>,
     /// Pairs [from, to]: on connections that `from` dials to `to`, all answers but the first ones are delayed.
     late_answers: BTreeSet<[u16; 2]>,
@@ -183,13 +188,14 @@ impl Inner {
         self.counts.packets += 1;
         let answers = side == 1 && connection.pipes[side].sent >= PROMPT_ANSWERS;
         let late = answers && self.late_answers.contains(&[to, from]);
-        let due = if self.is_cut(from, to) {
-            self.counts.held += 1;
-            None
-        } else {
-            let late_ms = if late { 300 + self.draw.below(700) } else { 0 };
-            Some(now() + self.travel(from, to) + Duration::from_millis(late_ms))
-        };
+        let due =
+            if self.is_cut(from, to) || bytes.len() > SMALL_BYTES_MAX && self.narrow.contains(&(from, to)) {
+                self.counts.held += 1;
+                None
+            } else {
+                let late_ms = if late { 300 + self.draw.below(700) } else { 0 };
+                Some(now() + self.travel(from, to) + Duration::from_millis(late_ms))
+            };
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let pipe = &mut connection.pipes[side];
         pipe.bytes += bytes.len();
@@ -222,8 +228,12 @@ impl Inner {
             for side in 0..2 {
                 let Some(connection) = self.connections.get(&number) else { continue };
                 let (from, to) = (connection.ends[side], connection.ends[1 - side]);
-                let held = connection.pipes[side].packets.iter().any(|(due, _)| due.is_none());
-                if !held || self.is_cut(from, to) {
+                let mut held =
+                    connection.pipes[side].packets.iter().filter(|(due, _)| due.is_none()).peekable();
+                let is_stuck = |(_, bytes): &(_, Vec<u8>)| {
+                    bytes.len() > SMALL_BYTES_MAX && self.narrow.contains(&(from, to))
+                };
+                if held.peek().is_none() || self.is_cut(from, to) || held.any(is_stuck) {
                     continue;
                 }
 
@@ -266,6 +276,8 @@ impl SimulatedNetwork {
             weather: LinkQuality::default(),
             local: BTreeMap::new(),
             cut: BTreeMap::new(),
+            narrow: BTreeSet::new(),
+            without_names: BTreeSet::new(),
             without_power: BTreeSet::new(),
             late_answers: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -315,6 +327,18 @@ impl SimulatedNetwork {
         self.inner().cut.entry((from, to)).or_insert_with(now);
     }
 
+    /// Lets a link lose large packets, as with a wrong MTU. What follows one on its connection waits, too.
+    #[doc(hidden)]
+    pub fn narrow(&self, from: u8, to: u8) {
+        self.inner().narrow.insert((from.into(), to.into()));
+    }
+
+    /// Lets the name server of a node fall silent. All addresses count as names.
+    #[doc(hidden)]
+    pub fn silence_name_server(&self, node: u8) {
+        self.inner().without_names.insert(node.into());
+    }
+
     /// Restores the link from `from` to `to`.
     pub fn mend(&self, from: u8, to: u8) {
         let [from, to] = [from, to].map(u16::from);
@@ -336,6 +360,8 @@ impl SimulatedNetwork {
         let mut inner = self.inner();
         let mended = std::mem::take(&mut inner.cut);
         inner.local.clear();
+        inner.narrow.clear();
+        inner.without_names.clear();
         inner.late_answers.clear();
         inner.weather = LinkQuality::default();
         inner.release(&mended);
@@ -425,233 +451,5 @@ impl SimulatedNetwork {
     /// The current event counters.
     pub fn counts(&self) -> Counts {
         self.inner().counts
-    }
-}
-
-struct NodeTransport {
-    network: SimulatedNetwork,
-    node: u16,
-}
-
-impl GivenTransport for NodeTransport {
-    fn connect(&self, address: &str) -> Dialling {
-        let (network, from) = (self.network.clone(), self.node);
-        let address: Result<SocketAddr, _> = address.parse();
-        Box::pin(async move {
-            let address = address.map_err(io::Error::other)?;
-            let to = node_at(address);
-            std::future::poll_fn(|cx| network.poll_reachable(from, to, cx)).await;
-            let there = now() + network.inner().travel(from, to);
-            sleep_until(there).await;
-            std::future::poll_fn(|cx| network.poll_reachable(from, to, cx)).await;
-            let back = now() + network.inner().travel(to, from);
-            let stream = network.establish(from, address);
-            sleep_until(back).await;
-            stream.map(|stream| Box::new(stream) as Box<dyn GivenStream>)
-        })
-    }
-
-    fn bind(&self, address: SocketAddr) -> io::Result<(Box<dyn GivenListener>, SocketAddr)> {
-        let mut inner = self.network.inner();
-        if inner.listeners.contains_key(&address) {
-            return Err(io::ErrorKind::AddrInUse.into());
-        }
-        inner.next += 1;
-        let serial = inner.next;
-        inner.listeners.insert(address, Listening { serial, ..Listening::default() });
-        let listener = SimulatedListener { network: self.network.clone(), address, serial };
-        Ok((Box::new(listener), address))
-    }
-}
-
-impl SimulatedNetwork {
-    fn poll_reachable(&self, from: u16, to: u16, cx: &mut Context<'_>) -> Poll<()> {
-        let mut inner = self.inner();
-        if inner.is_cut(from, to) || inner.is_cut(to, from) || inner.without_power.contains(&to) {
-            inner.dialling.push(cx.waker().clone());
-            return Poll::Pending;
-        }
-        Poll::Ready(())
-    }
-
-    fn establish(&self, from: u16, address: SocketAddr) -> io::Result<SimulatedStream> {
-        let mut inner = self.inner();
-        if !inner.listeners.contains_key(&address) {
-            return Err(io::ErrorKind::ConnectionRefused.into());
-        }
-        inner.next += 1;
-        let number = inner.next;
-        let connection = Connection {
-            ends: [from, node_at(address)],
-            pipes: Default::default(),
-            reset: [None; 2],
-            dropped: [false; 2],
-        };
-        inner.connections.insert(number, connection);
-        let end = |side| SimulatedStream { network: self.clone(), number, side, alarm: None };
-        let port = 40_000 + (number % 20_000) as u16;
-        let here = SocketAddr::new(wide_address_of(from).ip(), port);
-        if let Some(listening) = inner.listeners.get_mut(&address) {
-            listening.waiting.push_back((Box::new(end(1)), here));
-            listening.sleeper.take().into_iter().for_each(Waker::wake);
-        }
-        Ok(end(0))
-    }
-}
-
-struct SimulatedListener {
-    network: SimulatedNetwork,
-    address: SocketAddr,
-    serial: u64,
-}
-
-impl GivenListener for SimulatedListener {
-    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Accepted>> {
-        let mut inner = self.network.inner();
-        let Some(listening) = inner.listeners.get_mut(&self.address) else { return Poll::Pending };
-        match listening.waiting.pop_front() {
-            Some(accepted) => Poll::Ready(Ok(accepted)),
-            None => {
-                listening.sleeper = Some(cx.waker().clone());
-                Poll::Pending
-            }
-        }
-    }
-}
-
-impl Drop for SimulatedListener {
-    fn drop(&mut self) {
-        let removed = {
-            let mut inner = self.network.inner();
-            let ours = inner.listeners.get(&self.address).is_some_and(|l| l.serial == self.serial);
-            if ours { inner.listeners.remove(&self.address) } else { None }
-        };
-        drop(removed); // its streams take the lock
-    }
-}
-
-struct SimulatedStream {
-    network: SimulatedNetwork,
-    number: u64,
-    /// 0 for the dialling end, 1 for the accepting end.
-    side: usize,
-    alarm: Option<Pin<Box<Sleep>>>,
-}
-
-impl SimulatedStream {
-    /// Wakes the task at that time.
-    fn set_alarm(&mut self, at: Instant, cx: &mut Context<'_>) {
-        match &mut self.alarm {
-            Some(alarm) => alarm.as_mut().reset(at),
-            None => self.alarm = Some(Box::pin(sleep_until(at))),
-        }
-        if let Some(alarm) = &mut self.alarm
-            && alarm.as_mut().poll(cx).is_ready()
-        {
-            cx.waker().wake_by_ref();
-        }
-    }
-}
-
-impl AsyncRead for SimulatedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        let now = now();
-        let alarm = {
-            let mut inner = this.network.inner();
-            let Some(connection) = inner.connections.get_mut(&this.number) else {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            };
-            let reset = connection.reset[this.side];
-            let pipe = &mut connection.pipes[1 - this.side];
-
-            let mut read = false;
-            while let Some((Some(due), bytes)) = pipe.packets.front_mut()
-                && *due <= now
-                && into.remaining() > 0
-            {
-                read = true;
-                if bytes.is_empty() {
-                    break; // end of stream; the marker stays queued for later reads
-                }
-                let count = bytes.len().min(into.remaining());
-                into.put_slice(&bytes[..count]);
-                pipe.bytes -= count;
-                if count < bytes.len() {
-                    bytes.drain(..count);
-                } else {
-                    pipe.packets.pop_front();
-                }
-            }
-
-            if read {
-                pipe.writer.take().into_iter().for_each(Waker::wake);
-                return Poll::Ready(Ok(()));
-            }
-            if reset.is_some_and(|at| at <= now) {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
-
-            pipe.reader = Some(cx.waker().clone());
-            let due = pipe.packets.front().and_then(|(due, _)| *due);
-            due.into_iter().chain(reset).min()
-        };
-
-        if let Some(at) = alarm {
-            this.set_alarm(at, cx);
-        }
-        Poll::Pending
-    }
-}
-
-impl AsyncWrite for SimulatedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let now = now();
-        let mut inner = self.network.inner();
-        let Some(connection) = inner.connections.get_mut(&self.number) else {
-            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-        };
-        if connection.reset[self.side].is_some_and(|at| at <= now) {
-            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-        }
-        if bytes.is_empty() {
-            return Poll::Ready(Ok(0));
-        }
-        let pipe = &mut connection.pipes[self.side];
-        if pipe.bytes >= PIPE_BYTES_MAX {
-            pipe.writer = Some(cx.waker().clone());
-            return Poll::Pending;
-        }
-        let (from, to) = (connection.ends[self.side], connection.ends[1 - self.side]);
-        if connection.dropped[1 - self.side] && !inner.is_cut(from, to) && !inner.without_power.contains(&to)
-        {
-            // The peer has closed the connection and answers with a reset.
-            let back = now + inner.travel(from, to) + inner.travel(to, from);
-            inner.reset(self.number, self.side, back);
-        }
-        inner.send(self.number, self.side, bytes.to_vec());
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.network.inner().send(self.number, self.side, Vec::new());
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl Drop for SimulatedStream {
-    fn drop(&mut self) {
-        let mut inner = self.network.inner();
-        inner.send(self.number, self.side, Vec::new());
-        if let Some(connection) = inner.connections.get_mut(&self.number) {
-            connection.dropped[self.side] = true;
-            if connection.dropped == [true; 2] {
-                inner.connections.remove(&self.number);
-            }
-        }
     }
 }

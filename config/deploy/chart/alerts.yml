@@ -27,6 +27,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not serve requests."
           description: "Its /health/ready has the reason."
+      - alert: RingworkModuleFails
+        expr: ringwork_modules_failing == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A module keeps failing on {{ $labels.instance }}."
+          description: "'ringwork doctor' names it, and the log has the cause. After a deploy, roll the node back."
+      - alert: RingworkRouteBroken
+        expr: ringwork_routes_broken == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a member directly, although that is up."
+          description: "'ringwork doctor' names the link. Check the firewalls and the MTU."
       - alert: RingworkDataLost
         expr: max by (job) (ringwork_partitions_lost) > 0
         labels:

@@ -2,6 +2,7 @@
 //! acknowledged.
 
 use super::namespaces::Namespaces;
+use crate::alerts::metric;
 use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, send, texts};
 use ringwork_test_support::node::{Launch, text};
@@ -114,6 +115,7 @@ fn a_node_that_reaches_some_of_the_others_reaches_the_rest_through_them() {
     let relayed =
         || cluster.ask(3, "GET", "/admin/status", "").json()["counters"]["requests_relayed"].as_u64();
     assert!(relayed().unwrap() > 0);
+    wait_until("a tunnel replaces the route", || metric(cluster.node(1), "routes_broken", "") == 1.0);
 
     // One late probe makes it a suspect for a moment. The looks span several probes, so that must be the exception.
     let mut looks_in_a_row = 0;

@@ -36,6 +36,33 @@ fn the_command_needs_all_nodes_and_the_probe_only_its_own() {
 }
 
 #[test]
+fn a_bucket_with_one_copy_is_not_safe_until_it_has_more() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+    run(cluster.node(0), "bucket-type create scratch n_val=1 --activate");
+    let paths = Vec::from_iter((0..60).map(|key| format!("/types/scratch/buckets/b/keys/{key}")));
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "PUT", path, "1").status, 204));
+    refused(cluster.node(0), "wait safe --timeout 5s", "raise the n_val of the buckets");
+
+    run(cluster.node(0), "bucket-type update scratch n_val=3");
+    run(cluster.node(0), "wait safe");
+    cluster.stop(2);
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "GET", path, "").status, 200));
+}
+
+#[test]
+fn a_rollout_stops_at_an_actor_that_panics_when_it_starts() {
+    let mut cluster = cluster_of("two_modules");
+    cluster.stop(2);
+    cluster.launches[2] = cluster.launches[2].clone().variable("LISTS_ARE_BROKEN", "1");
+    cluster.start_again(2);
+
+    wait_until("the metric shows it", || metric(cluster.node(2), "modules_failing", "") == 1.0);
+    refused(cluster.node(0), "wait safe --timeout 3s", "the module lists fails soon after each start");
+    assert!(!passes_probe(&cluster, 2));
+    assert_eq!(cluster.node(0).run(&["doctor"]).status.code(), Some(1));
+}
+
+#[test]
 fn a_rolling_restart_by_the_probe_keeps_what_is_in_memory() {
     let mut cluster = cluster_of("memory_chat");
     let paths = Vec::from_iter((0..100).map(|user| format!("/log/u{user}")));

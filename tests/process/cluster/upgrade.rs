@@ -209,7 +209,7 @@ fn with_one_member_behind() -> Cluster {
 }
 
 #[test]
-fn hints_of_a_new_module_are_kept_until_the_member_runs_it() {
+fn a_member_gets_the_data_of_a_new_module_when_it_runs_it() {
     let mut cluster = with_one_member_behind();
     assert!(cluster.ask(0, "PUT", "/search/index/books", r#"{"timeout": 0}"#).status < 300);
     wait_until("all know the index", || {
@@ -217,16 +217,16 @@ fn hints_of_a_new_module_are_kept_until_the_member_runs_it() {
     });
     let documents = serde_json::Value::from_iter((0..40).map(|id| json!({ "id": id.to_string() })));
     assert_eq!(cluster.ask(0, "POST", "/solr/books/update", &documents.to_string()).status, 200);
-    wait_until("the member refuses the hints", || {
-        (0..3).any(|number| cluster.ask(number, "GET", "/admin/handoff", "").body.contains("search"))
-    });
+    // Hints would keep the member incomplete for all modules.
+    cluster.wait_settled();
 
     cluster.stop(3);
     cluster.launches[3] = cluster.launches[3].clone().set(&["search.enabled=true"]);
     cluster.start_again(3);
-    cluster.wait_settled();
     wait_until("the member finds all documents", || {
-        cluster.ask(3, "GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"] == 40
+        let found = &cluster.ask(3, "GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"];
+        assert!(found.is_null() || *found == 40, "{found} documents are found");
+        *found == 40
     });
 }
 

@@ -8,6 +8,7 @@ use super::programs::unfinished_deploy;
 use super::status::safety_of;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
 use ringwork_cluster::operator::safety::{Difference, Safety, loss_text};
+use ringwork_cluster::operator::verdicts;
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::scale;
@@ -20,7 +21,7 @@ use ringwork_server::command::table::{bytes, counted};
 use ringwork_server::operate::disk::DiskState;
 use ringwork_server::operate::overview::{Overview, Report};
 use ringwork_server::operate::replication;
-use ringwork_server::operate::safety::{NETWORK_PATH, NetworkProbe};
+use ringwork_server::operate::safety::{Examination, FINDINGS_PATH};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,35 +90,16 @@ impl Findings {
         for member in &overview.cluster.members {
             let name = &member.name;
             match overview.reports.get(name) {
-                _ if member.available == Availability::Down => {
-                    let advice =
-                        "start it; if it is lost for good, see 'ringwork cluster force-replace --help'";
-                    self.add("members", true, format!("{name} is down"), advice);
-                }
+                None if member.available == Availability::Down => {}
                 None => {
                     let advice = "it is overloaded, or of an earlier release; ask it with 'ringwork status'";
                     self.add("members", false, format!("{name} has not sent its report"), advice);
-                }
-                Some(report) if report.vnodes_resting > 0 => {
-                    let found = format!(
-                        "{name} has {} that failed",
-                        counted(report.vnodes_resting, "vnode", "vnodes")
-                    );
-                    self.add("members", true, found, "its log has the reason");
                 }
                 Some(report) if report.entries_unreadable > 0 => {
                     let entries = counted(report.entries_unreadable as usize, "entry", "entries");
                     let found = format!("{name} has {entries} that its actors cannot read");
                     let advice = "its log names the keys and the cause; install a version that reads them";
                     self.add("members", true, found, advice);
-                }
-                Some(report) if !report.ready => {
-                    self.add(
-                        "members",
-                        false,
-                        format!("{name} does not serve"),
-                        "its /health/ready has the reason",
-                    );
                 }
                 Some(_) => {}
             }
@@ -133,12 +115,44 @@ impl Findings {
         }
     }
 
-    fn check_network(&mut self, probe: NetworkProbe) {
-        // Both ends of a route may have found the same fault.
-        for found in BTreeSet::from_iter(probe.broken.into_iter().map(|route| route.text)) {
-            let advice =
-                "check cluster.advertise, the firewalls and the MTU; data cannot move between these nodes";
-            self.add("members", true, found, advice);
+    /// Adds the node's own findings. Those without advice only delay a stop, and pass by themselves.
+    fn add_verdicts(&mut self, verdicts: Vec<verdicts::Finding>) {
+        // For disks and entities, the reports of the members have more detail.
+        let detailed =
+            BTreeSet::from_iter(self.0.iter().filter(|it| it.severity == "problem").map(|it| it.check));
+        let is_told = |check: &str| matches!(check, "disks" | "entities") && detailed.contains(check);
+
+        let shown = verdicts.into_iter().filter(|it| !it.advice.is_empty() && !is_told(&it.check));
+        let found = shown.map(|verdict| Finding {
+            check: CHECKS
+                .into_iter()
+                .chain(["entities"])
+                .find(|it| *it == verdict.check)
+                .unwrap_or(CHECKS[0]),
+            severity: if verdict.is_problem { "problem" } else { "warning" },
+            found: verdict.text,
+            advice: verdict.advice,
+        });
+        self.0.splice(..0, found);
+    }
+
+    /// A node of an earlier release has no findings of its own.
+    fn check_earlier_release(&mut self, overview: &Overview, safety: &Safety) {
+        for member in overview.cluster.members.iter().filter(|it| it.available == Availability::Down) {
+            let advice = "start it; if it is lost for good, see 'ringwork cluster force-replace --help'";
+            self.add("members", true, format!("{} is down", member.name), advice);
+        }
+        for (name, _) in overview.reports.iter().filter(|(_, report)| report.vnodes_resting > 0) {
+            self.add("members", true, format!("{name} has vnodes that failed"), "its log has the reason");
+        }
+
+        for (module, partitions) in &safety.lost {
+            let advice = "'ringwork restore DIR --only module:NAME', then 'ringwork accept-loss'; see docs/failures.md";
+            self.add("data", true, loss_text(module, partitions), advice);
+        }
+        for Difference { is_problem, text } in &safety.differences {
+            let advice = "all members need the same program and number of copies; see docs/settings.md";
+            self.add("settings", *is_problem, text.clone(), advice);
         }
     }
 
@@ -211,11 +225,7 @@ impl Findings {
         }
     }
 
-    fn check_data(&mut self, safety: &Safety, lost_groups: usize) {
-        for (module, partitions) in &safety.lost {
-            let advice = "'ringwork restore DIR --only module:NAME', then 'ringwork accept-loss'; see docs/failures.md";
-            self.add("data", true, loss_text(module, partitions), advice);
-        }
+    fn check_groups(&mut self, lost_groups: usize) {
         if lost_groups > 0 {
             let found =
                 format!("{} lost", counted(lost_groups, "group of entities is", "groups of entities are"));
@@ -224,18 +234,6 @@ impl Findings {
                 true,
                 found,
                 "see your program's 'entities recover', and docs/entity-operations.md",
-            );
-        }
-        if let Some(found) = &safety.tombstones_held {
-            let advice = "they take disk space until then; see 'A long absence' in docs/failures.md";
-            self.add("data", false, found.clone(), advice);
-        }
-        for Difference { is_problem, text: found } in &safety.differences {
-            self.add(
-                "settings",
-                *is_problem,
-                found.clone(),
-                "all members need the same program and number of copies; see docs/settings.md",
             );
         }
     }
@@ -492,18 +490,18 @@ async fn failing_jobs(client: &NodeClient, overview: &Overview) -> Result<Failin
 }
 
 /// A node of an earlier release does not have the route.
-async fn probe_network(client: &NodeClient) -> Result<NetworkProbe, CliError> {
-    match client.get(NETWORK_PATH).await {
-        Err(CliError::Refused { status: 404, .. }) => Ok(NetworkProbe::default()),
-        answer => understood(&answer?, client.url()),
+async fn verdicts_of(client: &NodeClient) -> Result<Option<Vec<verdicts::Finding>>, CliError> {
+    match client.get(FINDINGS_PATH).await {
+        Err(CliError::Refused { status: 404, .. }) => Ok(None),
+        answer => understood(&answer?, client.url()).map(|it: Examination| Some(it.findings)),
     }
 }
 
 /// A node finds out only after some seconds that a group has no leader, and never that none can be elected.
-async fn lost_groups(client: &NodeClient, overview: &Overview, safety: &Safety) -> Result<usize, CliError> {
+async fn lost_groups(client: &NodeClient, overview: &Overview, is_safe: bool) -> Result<usize, CliError> {
     let all_answer = overview.reports.len() == overview.cluster.members.len() && overview.blocking.is_empty();
     let all_have_entities = overview.reports.values().all(|report| report.ready && report.entities.is_some());
-    if safety.safe || !all_answer || !all_have_entities {
+    if is_safe || !all_answer || !all_have_entities {
         return Ok(0);
     }
 
@@ -522,14 +520,18 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
         *links = understood(&status, client.url())?;
     }
     let ring = understood(&client.get("/admin/ring").await?, client.url())?;
-    let safety = safety_of(&client).await?.unwrap_or_default();
-    let lost_groups = lost_groups(&client, &overview, &safety).await?;
+    let verdicts = verdicts_of(&client).await?;
+    let is_safe = verdicts.as_ref().is_some_and(|all| !all.iter().any(|verdict| verdict.forbids_stop));
+    let lost_groups = lost_groups(&client, &overview, is_safe).await?;
     let failing =
         if lost_groups > 0 { Ok(FailingJobs::default()) } else { failing_jobs(&client, &overview).await };
 
     let mut findings = Findings(examine(&overview, &ring, &failing));
-    findings.check_data(&safety, lost_groups);
-    findings.check_network(probe_network(&client).await?);
+    findings.check_groups(lost_groups);
+    match verdicts {
+        Some(verdicts) => findings.add_verdicts(verdicts),
+        None => findings.check_earlier_release(&overview, &safety_of(&client).await?.unwrap_or_default()),
+    }
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     if arguments.production {

@@ -45,6 +45,8 @@ const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
 /// Timeout for one request of `wait`, so that a request to a hung node is retried.
 const POLL_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for `wait safe`, for which the node tries the network.
+const SAFETY_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 const WAIT_HELP: &str = "\
 Also waits for a node that is not reachable yet. On timeout, prints the last reason for waiting and
@@ -218,26 +220,30 @@ pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<()
 
 /// Runs `ringwork wait`.
 pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> Result<(), CliError> {
-    let client = arguments.node.client()?.with_answer_timeout(POLL_ANSWER_TIMEOUT);
     let what = arguments.until;
+    let answer_timeout = if matches!(what, Goal::Safe) { SAFETY_ANSWER_TIMEOUT } else { POLL_ANSWER_TIMEOUT };
+    let client = arguments.node.client()?.with_answer_timeout(answer_timeout);
     let mut obstacle = String::from("it has not answered yet");
     let polling = poll(&client, what, &mut obstacle);
     match tokio::time::timeout(arguments.timeout, polling).await {
-        Ok(down) if arguments.node.json => {
+        Ok(Reached { down, warning }) if arguments.node.json => {
             let mut answer = json!({ "node": client.url(), what.name(): true });
             if !down.is_empty() {
                 answer["down"] = json!(down);
             }
+            if let Some(warning) = warning {
+                answer["warning"] = json!(warning);
+            }
             write_line(output, &json_line(&answer))
         }
-        Ok(down) if down.is_empty() => write_line(output, &format!("{} is {}", client.url(), what.name())),
-        Ok(down) => {
-            let down = explanation(&down.join(", "));
+        Ok(Reached { down, warning }) => {
             write_line(output, &format!("{} is {}", client.url(), what.name()))?;
-            write_line(
-                output,
-                &format!("warning: no answer from {down}. Before you stop a node, use '{PROGRAM} wait safe'"),
-            )
+            let of_down = (!down.is_empty()).then(|| {
+                let down = explanation(&down.join(", "));
+                format!("no answer from {down}. Before you stop a node, use '{PROGRAM} wait safe'")
+            });
+            let mut warnings = of_down.into_iter().chain(warning.as_deref().map(explanation));
+            warnings.try_for_each(|warning| write_line(output, &format!("warning: {warning}")))
         }
         Err(_) => {
             let (url, name) = (client.url(), what.name());
@@ -247,16 +253,24 @@ pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> 
     }
 }
 
-async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Vec<String> {
+/// What there is to say although the condition holds.
+#[derive(Default)]
+struct Reached {
+    /// The members that do not answer.
+    down: Vec<String>,
+    warning: Option<String>,
+}
+
+async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Reached {
     let mut pause = POLL_MIN;
     loop {
         let checked = match what {
-            Goal::Ready => check_ready(client).await.map(|()| Vec::new()),
-            Goal::Settled => check_settled(client).await,
-            Goal::Safe => check_safe(client).await.map(|()| Vec::new()),
+            Goal::Ready => check_ready(client).await.map(|()| Reached::default()),
+            Goal::Settled => check_settled(client).await.map(|down| Reached { down, warning: None }),
+            Goal::Safe => check_safe(client).await.map(|warning| Reached { down: Vec::new(), warning }),
         };
         match checked {
-            Ok(down) => return down,
+            Ok(reached) => return reached,
             Err(found) => *obstacle = found,
         }
         tokio::time::sleep(pause).await;
@@ -301,10 +315,11 @@ async fn check_settled(client: &NodeClient) -> Result<Vec<String>, String> {
     }
 }
 
-async fn check_safe(client: &NodeClient) -> Result<(), String> {
+/// Returns what a stop costs all the same.
+async fn check_safe(client: &NodeClient) -> Result<Option<String>, String> {
     check_ready(client).await?;
     match safety_of(client).await.map_err(|error| error.to_string())? {
-        Some(safety) if safety.safe => Ok(()),
+        Some(safety) if safety.safe => Ok(safety.cost_of_stop),
         Some(safety) => Err(explanation(&safety.obstacles.join("; "))),
         None => Err("its release does not have this check; ask a node that is upgraded".to_owned()),
     }

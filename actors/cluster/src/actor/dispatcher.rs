@@ -208,7 +208,8 @@ impl<A: ActorModule> Dispatcher<A> {
                 (self.restoring.get() == 0).then(|| self.put_off.borrow_mut().pop_front()).flatten();
             let work = match put_off {
                 Some(work) => Some(work),
-                None => std::task::ready!(self.queue.borrow_mut().poll_recv(task)),
+                None => std::task::ready!(self.queue.borrow_mut().poll_recv(task))
+                    .inspect(|_| _ = self.inbox.run.taken.fetch_add(1, Ordering::Relaxed)),
             };
             let Some(work) = work else { return Poll::Ready(()) };
             self.work(work, actor, ctx);
@@ -219,6 +220,10 @@ impl<A: ActorModule> Dispatcher<A> {
 
     pub(super) fn node(&self) -> &NodeCore {
         &self.inbox.place.service.node
+    }
+
+    pub(super) fn has_open_calls(&self) -> bool {
+        !self.open.borrow().is_empty()
     }
 
     /// Tells the open calls why the actor has ended, accepts no more work, and returns what is left.

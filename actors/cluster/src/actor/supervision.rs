@@ -3,6 +3,7 @@
 
 use super::dispatcher::{Dispatcher, REPLY_WITHIN};
 use super::{ActorModule, Hosted, OfActor, VnodeHandle};
+use crate::context::actor_health::ActorRun;
 use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
 use crate::request::Service;
 use actix::{AsyncContext, Context};
@@ -61,11 +62,13 @@ pub(super) struct Inbox<A: ActorModule> {
     changed: Mutex<BTreeSet<String>>,
     /// The vnode has let go of this actor, and may have another one.
     pub(super) is_dismissed: AtomicBool,
+    pub(super) run: Arc<ActorRun>,
 }
 
 impl<A: ActorModule> Inbox<A> {
     /// Work for an actor that has ended is refused or dropped.
     pub(super) fn post(&self, work: Work<A>) {
+        self.run.posted.fetch_add(1, Ordering::Relaxed);
         if let Err(unsent) = self.work.send(work) {
             refuse(unsent.0);
         }
@@ -151,9 +154,16 @@ impl<A: ActorModule> Supervisor<A> {
         let start = || {
             let (work, queue) = unbounded_channel();
             let (_alive, dismissed) = oneshot::channel();
-            let (news_waiting, changed, is_dismissed) = Default::default();
+            let (news_waiting, changed, is_dismissed, run) = Default::default();
             let inbox =
-                Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed });
+                Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed, run });
+            self.place.service.node.modules.actors.note_start(
+                A::SERVICE,
+                self.place.partition,
+                inbox.run.clone(),
+            );
+            // This does nothing, but shows that the actor takes messages.
+            inbox.post(Work::Notice(Notice::Held));
 
             vnode.listen(true);
             let own = inbox.clone();
@@ -246,6 +256,7 @@ async fn live<A: ActorModule>(
     let run = async {
         let mut actor = inbox.place.service.config.0(VnodeHandle(inbox.clone()));
         load(&dispatcher, &mut actor, snapshot).await?;
+        inbox.run.begun_at.get_or_init(|| dispatcher.node().clock.moment());
 
         let mut context = Context::new();
         context.spawn(dispatcher.clone().dispatch_loop());
@@ -267,8 +278,17 @@ async fn live<A: ActorModule>(
         () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
     };
 
+    let (node, is_dismissed) = (dispatcher.node(), inbox.is_dismissed.load(Ordering::Relaxed));
+    let failure = Some(&*why).filter(|_| !is_dismissed && !dispatcher.has_open_calls());
+    node.modules.actors.note_end(
+        (A::SERVICE, inbox.place.partition),
+        &inbox.run,
+        failure,
+        node.clock.moment(),
+    );
+
     dispatcher.close(&why).into_iter().for_each(refuse);
-    if !inbox.is_dismissed.load(Ordering::Relaxed) {
+    if !is_dismissed {
         inbox.place.tell(EntriesCommand::Panicked(why));
     }
     let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, dispatcher))));

@@ -114,8 +114,9 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
 
     // Such a node can be up, through the connections that it has opened, but no partition would reach it.
     let broken = reachability::to_joiners(node, admitted(state, plan).collect()).await;
-    let first_to_each = BTreeMap::from_iter(broken.iter().rev().map(|route| (&route.to, &route.text)));
-    objections.extend(first_to_each.into_iter().map(|(name, why)| {
+    let first_to_each = BTreeMap::from_iter(broken.iter().rev().map(|route| (route.to, &route.text)));
+    objections.extend(first_to_each.into_iter().map(|(joiner, why)| {
+        let name = state.name_of(joiner);
         format!(
             "{name} cannot join: {why}. Check its cluster.advertise and the network; '{PROGRAM} cluster leave {name}' \
              leaves it out"

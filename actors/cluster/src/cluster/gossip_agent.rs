@@ -4,6 +4,7 @@
 
 use crate::cluster::introduction::{INTRODUCTION_INTERVAL_MS, introduce};
 use crate::cluster::ring_manager::{RingManager, RingMessage};
+use crate::context::full_disks;
 use crate::context::node_core::NodeCore;
 use actix::{Actor, Context, Handler};
 use bytes::Bytes;
@@ -331,6 +332,8 @@ impl GossipAgent {
         let effects = self.detector.tick(now_ms);
         self.carry_out(effects);
         self.update_relayed_nodes();
+        self.node.peers.latencies.find_slow_nodes();
+        full_disks::tell(&self.node, &self.network);
 
         if self.spread.next_wakeup_ms() <= now_ms {
             self.spread_state(now_ms);

@@ -7,6 +7,7 @@ pub mod file;
 
 use crate::cluster::administration::AdministrationRefusal;
 use crate::context::cluster_record;
+use crate::context::losses;
 use crate::context::metadata::MetadataChange;
 use crate::context::metadata::exchange;
 use crate::context::node_core::{Ending, NodeCore};
@@ -300,6 +301,7 @@ impl MetadataManager {
             certificates.set_revocations(Revocations::of(&published));
         }
         self.node.modules.quarantine.follow(&published);
+        losses::note_raised_copies(&self.node, &published);
         self.node.metadata.publish(published.clone(), active);
         if let Some(settings) = self.node.metadata.settings() {
             settings.apply(&published, self.node.id);

@@ -9,6 +9,7 @@ use crate::context::losses;
 use crate::context::metadata::change_here;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::context::stability::admitted;
+use crate::context::troubles;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
@@ -35,7 +36,7 @@ pub async fn run(node: Weak<NodeCore>) {
             raise_retention(&node).await;
             update(&node, &mut compared).await;
             losses::examine(&node, &Vec::from_iter(losses::missing_here(&node).into_keys())).await;
-            condition::has_caught_up(&node);
+            troubles::watch(&node);
         }
 
         let is_raising = node.record().copies().step != Step::Done;

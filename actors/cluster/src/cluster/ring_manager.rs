@@ -360,6 +360,7 @@ impl RingManager {
         // A node must not be seen as up before the replicas that its return makes incomplete are seen as such.
         let incomplete = before.incomplete() | &self.incomplete();
         let view = RingView::new(self.node.id, state, &availability, incomplete)
+            .with_checked_services(self.node.checked_services.get())
             .after_doubts(before.completeness_epoch());
         self.node.ring.store(Arc::new(view));
 
@@ -380,8 +381,9 @@ impl RingManager {
         let state = self.shared_state(before.state());
         self.stamped = Some((state.clone(), stamp));
         let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
-        let view =
-            RingView::new(me, state.clone(), &availability, incomplete).after_doubts(self.completeness_epoch);
+        let view = RingView::new(me, state.clone(), &availability, incomplete)
+            .with_checked_services(self.node.checked_services.get())
+            .after_doubts(self.completeness_epoch);
         if state.cluster() != before.state().cluster() {
             self.node.metadata.await_from(state.cluster());
         }

@@ -163,7 +163,7 @@ pub struct OwnSetup {
 }
 
 /// Finds the numbers of copies that parts of a module, such as buckets, have chosen for themselves.
-type OwnCopies = fn(&Metadata) -> BTreeSet<usize>;
+type OwnCopies = fn(&Metadata) -> BTreeMap<String, usize>;
 
 /// The record that is in force on this node.
 pub struct PublishedRecord {
@@ -256,6 +256,16 @@ impl PublishedRecord {
     #[inline]
     pub fn has_losses(&self) -> bool {
         self.has_losses.load(Ordering::SeqCst)
+    }
+
+    /// The cluster's program, without what this node was told to drop.
+    pub fn program_needed(&self) -> Program {
+        let mut needed = self.current().program.clone();
+        for name in &self.own.dropped_modules {
+            needed.modules.remove(name);
+            needed.entities.remove(name);
+        }
+        needed
     }
 
     /// Whether other members run an entity that this node does not have.

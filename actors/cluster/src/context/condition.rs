@@ -5,6 +5,7 @@ use crate::context::cluster_record::{Program, Retention};
 use crate::context::losses::missing_here;
 use crate::context::node_core::NodeCore;
 use crate::context::stability;
+use crate::context::troubles::{self, Trouble};
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
@@ -18,7 +19,6 @@ use ringwork_platform::locks::locked;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The name under which nodes answer. No module can have it.
@@ -43,9 +43,19 @@ pub(crate) struct Condition {
     pub(crate) has_hints: bool,
     pub(crate) dormant_modules: BTreeSet<String>,
     pub(crate) missing: Vec<(Partition, Missing)>,
-    /// Why no other node should stop now.
+    /// Why no other node should stop now. It is all that releases up to 0.3.0 send and read of the troubles.
     pub(crate) obstacles: Vec<String>,
-    /// See [`has_caught_up`].
+    /// `None` for releases up to 0.3.0.
+    pub(crate) troubles: Option<Vec<Trouble>>,
+    /// See [`troubles::lastingly_incomplete`].
+    pub(crate) incomplete: BTreeSet<Partition>,
+    /// See [`troubles::tunnelled`].
+    pub(crate) tunnelled: Vec<NodeId>,
+    /// See [`troubles::route_faults`].
+    pub(crate) route_faults: Vec<(NodeId, bool, String)>,
+    /// Whether its program lacks nothing of the cluster's, except on purpose.
+    pub(crate) lacks_nothing_needed: bool,
+    /// See [`troubles::has_caught_up`].
     pub(crate) has_caught_up: bool,
     /// `None` without `cluster.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,10 +70,9 @@ impl Condition {
         let own = &node.record().own;
         let copies = node.record().current().copies;
 
-        let mut obstacles = Vec::from_iter(backlog(node));
-        obstacles.extend(node.entity_hooks().and_then(|hooks| hooks.health.lack_of_spare_voters()));
-        let disk = node.disk_health();
-        obstacles.extend((disk.is_full || disk.is_hung).then(|| "its disk takes no writes".to_owned()));
+        let troubles = troubles::of(node);
+        let obstacles =
+            troubles.iter().filter(|it| it.effect.forbids_stop()).map(|it| it.text.clone()).collect();
 
         Self {
             configured_copies: own.copies,
@@ -76,7 +85,12 @@ impl Condition {
             dormant_modules: own.dormant_modules.clone(),
             missing: missing_here(node).into_iter().collect(),
             obstacles,
-            has_caught_up: has_caught_up(node),
+            troubles: Some(troubles),
+            incomplete: troubles::lastingly_incomplete(node),
+            tunnelled: troubles::tunnelled(node),
+            route_faults: troubles::route_faults(node),
+            lacks_nothing_needed: troubles::unintended_lack(node).is_none(),
+            has_caught_up: troubles::has_caught_up(node),
             automation: node.automation().map(|automation| automation.observe(node)),
             disk: with_disk.then(|| node.disk_report()).flatten(),
         }
@@ -100,45 +114,6 @@ fn step_completed_in(node: &NodeCore, copies: Copies) -> Option<u64> {
     is_completed.then(|| state.stamp())
 }
 
-/// Why this node could not stand in for another one yet.
-pub(crate) fn backlog(node: &NodeCore) -> Option<String> {
-    if let Some(lack) = unintended_lack(node) {
-        return Some(format!("its program lacks {lack}; if that is intended, see --drop-module"));
-    }
-
-    let view = node.ring.load();
-    let why = match view.incomplete().len() {
-        _ if node.is_stopping() || node.modules.draining.has_begun() => "it is stopping",
-        _ if node.is_outside() => "it is in no cluster yet",
-        _ if node.is_forming() => "its cluster waits for cluster.expected_nodes",
-        _ if node.has_damage() => "it has damaged data",
-        count @ 1.. => return Some(format!("{count} of its partitions may still lack writes")),
-        _ if node.refills.are_open(view.state(), node.id) => "its modules in memory are being refilled",
-        _ => return node.modules.backlog().or_else(|| node.entity_hooks()?.health.backlog()),
-    };
-    Some(why.to_owned())
-}
-
-/// A rollout of the wrong program has to stop at its first node.
-fn unintended_lack(node: &NodeCore) -> Option<String> {
-    let own = &node.record().own;
-    let mut needed = node.record().current().program.clone();
-    for name in &own.dropped_modules {
-        needed.modules.remove(name);
-        needed.entities.remove(name);
-    }
-    own.program.lack_of(&needed)
-}
-
-/// Whether this node has been without a backlog at any time since its start.
-pub(crate) fn has_caught_up(node: &NodeCore) -> bool {
-    let latch = &node.completeness.has_caught_up;
-    if !latch.load(Ordering::Relaxed) && backlog(node).is_none() {
-        latch.store(true, Ordering::Relaxed);
-    }
-    latch.load(Ordering::Relaxed)
-}
-
 /// Whether it is known that a member cannot be asked for its condition.
 pub fn is_of_earlier_release(node: &NodeCore, member: NodeId) -> bool {
     node.metadata.current().said(member).is_some_and(|said| !said.features.contains(CLUSTER_RECORD))
@@ -158,7 +133,12 @@ pub fn serve(node: &Arc<NodeCore>) {
 
 /// The conditions of the members that answer, this node included.
 pub(crate) async fn survey(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
-    ask_members(node, false).await
+    ask_members(node, false, ANSWER_WITHIN).await
+}
+
+/// The same for a caller that cannot wait as long.
+pub(crate) async fn survey_within(node: &NodeCore, within: Duration) -> BTreeMap<NodeId, Condition> {
+    ask_members(node, false, within).await
 }
 
 /// A member that may have acknowledged writes which no read finds now: it does not answer, or has hints. Members that
@@ -174,10 +154,10 @@ pub async fn member_with_hidden_writes(node: &NodeCore) -> Option<Arc<str>> {
 
 /// [`survey`] with their disks.
 pub(crate) async fn survey_with_disks(node: &NodeCore) -> BTreeMap<NodeId, Condition> {
-    ask_members(node, true).await
+    ask_members(node, true, ANSWER_WITHIN).await
 }
 
-async fn ask_members(node: &NodeCore, with_disk: bool) -> BTreeMap<NodeId, Condition> {
+async fn ask_members(node: &NodeCore, with_disk: bool, within: Duration) -> BTreeMap<NodeId, Condition> {
     let view = node.ring.load_full();
     let members = view.state().members().map(|(member, _)| member);
     let asked = members.filter(|member| {
@@ -185,7 +165,7 @@ async fn ask_members(node: &NodeCore, with_disk: bool) -> BTreeMap<NodeId, Condi
     });
 
     let ask = async |member| {
-        let json: String = node.ask_node(member, SERVICE, &with_disk, ANSWER_WITHIN).await.ok()?;
+        let json: String = node.ask_node(member, SERVICE, &with_disk, within).await.ok()?;
         Some((member, serde_json::from_str(&json).ok()?))
     };
     join_all(asked.map(&ask)).await.into_iter().flatten().collect()

@@ -47,6 +47,11 @@ pub trait Replicas: Send + Sync {
     /// What the operator should know before these members are removed by force.
     fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String>;
 
+    /// Whether the replicas here may have keys of entities that the cluster runs and this program lacks.
+    fn may_have_keys_of_lacked_entities(&self) -> bool {
+        true
+    }
+
     /// The number of groups that this node leads and in which it reaches a majority, and the number of all groups.
     fn working_groups(&self) -> (usize, usize) {
         (0, 0)

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::membership::{Member, Status};
+use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::advice::PROGRAM;
@@ -138,7 +139,9 @@ pub(crate) fn lost_with(node: &NodeCore, missing: &BTreeMap<Partition, Missing>)
     let mut lost = lost_ranges(size, node.copies(), &node.record().own.durable_modules, missing);
 
     for (module, find) in locked(&node.record().own_copies).iter().filter(|_| !missing.is_empty()) {
-        for copies in find(&node.metadata.current()).range(1..node.copies()) {
+        for copies in
+            BTreeSet::from_iter(find(&node.metadata.current()).into_values()).range(1..node.copies())
+        {
             let ranges = lost_ranges(size, *copies, &[module], missing).into_values();
             lost.extend(ranges.map(|ranges| (name_with_copies(module, *copies), ranges)));
         }
@@ -152,9 +155,35 @@ pub(crate) fn fewest_copies(node: &NodeCore) -> usize {
     let finders = locked(&node.record().own_copies);
     finders
         .values()
-        .flat_map(|find| find(&metadata))
+        .flat_map(|find| find(&metadata).into_values())
         .filter(|copies| *copies > 0)
         .fold(node.copies(), Ord::min)
+}
+
+/// To be called before new metadata is published. If it gives some keys more copies, their new replicas are empty, and
+/// must not count for a read until they have been compared with the old ones.
+pub(crate) fn note_raised_copies(node: &NodeCore, next: &Arc<Metadata>) {
+    if Arc::ptr_eq(next, &node.metadata.current()) {
+        return;
+    }
+
+    let finders = locked(&node.record().own_copies).clone();
+    for (module, find) in finders {
+        let before = find(&node.metadata.current());
+        let Some(fewest) = before.values().copied().min().filter(|fewest| *fewest < node.copies()) else {
+            continue;
+        };
+
+        // A new entry may be of a bucket that had the number of its type.
+        let after = find(next);
+        let has_risen =
+            before.iter().any(|(part, copies)| after.get(part).unwrap_or(&node.copies()) > copies);
+        let may_have_risen =
+            after.iter().any(|(part, copies)| !before.contains_key(part) && *copies > fewest);
+        if has_risen || may_have_risen {
+            node.note_all_missed(module);
+        }
+    }
 }
 
 /// Returns whether the ranges are in this node's record.

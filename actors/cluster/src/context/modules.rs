@@ -1,13 +1,16 @@
 //! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
 //! do not.
 
+use crate::context::actor_health::ActorHealth;
 use crate::context::backlog::Backlogs;
 use crate::context::entity_hooks::EntityHooks;
+use crate::context::full_disks::FullDisks;
 use crate::context::links::Links;
 use crate::context::quarantine::Quarantine;
 use crate::context::receipts::Receipts;
 use crate::context::stability::Times;
 use crate::context::tells::TellQueues;
+use crate::context::troubles::TroubleWatch;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
@@ -116,6 +119,11 @@ pub struct Modules {
     /// The times by which modules may destroy data.
     #[doc(hidden)]
     pub times: Times,
+    /// For how long troubles have lasted.
+    #[doc(hidden)]
+    pub troubles: TroubleWatch,
+    pub(crate) actors: ActorHealth,
+    pub(crate) full_disks: FullDisks,
     backlog_checks: Mutex<Vec<BacklogCheck>>,
     /// They hold the node, so the stop removes them.
     pub entity_hooks: ArcSwapOption<EntityHooks>,

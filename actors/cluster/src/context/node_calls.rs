@@ -100,9 +100,13 @@ impl NodeCore {
             let sent: Sent = (service.to_owned(), body.into());
             let encode = |out: &mut Vec<u8>| codec::encode_into(&sent, out);
             let (family, version) = (families::MODULE, families::VERSION);
-            // The request connection may be on the thread that hangs. The questions of operators must not wait for it.
-            let is_stuck = service.starts_with('\0') && [self.id, node].iter().any(|it| self.is_blocked(*it));
-            let channel = if is_stuck { Channel::Control } else { Channel::Request };
+            // The request connection may be broken, or on a thread that hangs. Operators must not wait for it.
+            let is_stuck = || {
+                [self.id, node].iter().any(|it| self.is_blocked(*it))
+                    || !network.is_connected(node, Channel::Request)
+            };
+            let channel =
+                if service.starts_with('\0') && is_stuck() { Channel::Control } else { Channel::Request };
             let call = network.call(node, channel, family, version, within, encode).await;
             call.map(|incoming| incoming.body).map_err(|error| error.to_string())
         });

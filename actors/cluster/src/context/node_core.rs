@@ -344,6 +344,12 @@ impl NodeCore {
         }
     }
 
+    /// Records that all replicas of a service here may lack writes that the other replicas have.
+    #[doc(hidden)]
+    pub fn note_all_missed(&self, service: &'static str) {
+        self.ring.load().state().held_by(self.id).for_each(|partition| self.note_missed(service, partition));
+    }
+
     fn store_unverified(&self) {
         match Unverified::mark(&*self.store) {
             Ok(flag) => self.storage.submit(vec![flag], false, |_| {}),

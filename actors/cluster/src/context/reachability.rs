@@ -14,7 +14,6 @@ use ringwork_core::wire::handshake::RefusalReason;
 use ringwork_core::wire::{Wire, codec};
 use ringwork_net::{CallError, DialError, LinkError, Responder, families};
 use ringwork_platform::spawner::spawn;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,23 +21,24 @@ use std::time::Duration;
 /// The name under which nodes answer. No module can have it.
 const SERVICE: &str = "\0reachability";
 /// More than a jumbo frame holds.
-const LARGE_BYTES: usize = 16 * 1024;
-/// The limit for each step of a probe, and for all probes of one member.
-const STEP_WITHIN: Duration = Duration::from_secs(2);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const LARGE_BYTES: usize = 10 * 1024;
+/// The limit for each step of a probe. The second attempt leaves time for a slow link.
+const FIRST_STEP_WITHIN: Duration = Duration::from_secs(2);
+const SECOND_STEP_WITHIN: Duration = Duration::from_secs(4);
+/// The limit for all probes of one member.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// How many members try the address of a joining node.
 const ASKERS_OF_JOINER_MAX: usize = 8;
 
 /// A way between two nodes that does not carry data.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
-pub struct BrokenRoute {
-    /// The name of the node that has tried it.
-    pub from: String,
-    /// The name of the node that it has connected to.
-    pub to: String,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BrokenRoute {
+    /// The node that has tried it.
+    pub(crate) from: NodeId,
+    /// The node that it has connected to.
+    pub(crate) to: NodeId,
     /// What fails in which direction, in words.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub fn answer_probe(body: &[u8], respond: Responder) {
 }
 
 /// Has each member that is up try the others; in a large cluster, the next 32.
-pub async fn between_members(node: &NodeCore) -> Vec<BrokenRoute> {
+pub(crate) async fn between_members(node: &NodeCore) -> Vec<BrokenRoute> {
     let members = members_up(node);
     let of = |asker: &NodeId| ask(node, *asker, successors(&members, *asker).take(FAN_OUT_MAX).collect());
     join_all(members.iter().map(of)).await.concat()
@@ -92,7 +92,8 @@ pub(crate) async fn to_joiners(node: &NodeCore, mut joiners: Vec<NodeId>) -> Vec
     let mut askers = members_up(node);
     askers.retain(|asker| !joiners.contains(asker));
     askers.truncate(ASKERS_OF_JOINER_MAX);
-    join_all(askers.into_iter().map(|asker| ask(node, asker, joiners.clone()))).await.concat()
+    let found = join_all(askers.into_iter().map(|asker| ask(node, asker, joiners.clone()))).await.concat();
+    found.into_iter().filter(|route| joiners.contains(&route.to)).collect()
 }
 
 fn is_up(node: &NodeCore, member: NodeId) -> bool {
@@ -108,9 +109,15 @@ async fn ask(node: &NodeCore, asker: NodeId, targets: Vec<NodeId>) -> Vec<Broken
     if targets.is_empty() {
         return Vec::new();
     }
-    let Found(found) =
-        node.ask_node(asker, SERVICE, &Targets(targets), ANSWER_WITHIN).await.unwrap_or_default();
-    found
+    let overdue_at = node.clock.moment() + ANSWER_WITHIN;
+    match node.ask_node(asker, SERVICE, &Targets(targets), ANSWER_WITHIN).await {
+        Ok(Found(found)) => found,
+        Err(_) if node.clock.moment() < overdue_at => Vec::new(),
+        Err(_) => {
+            let text = format!("{} does not finish trying its routes in time", node.name_of(asker));
+            vec![BrokenRoute { from: asker, to: asker, text }]
+        }
+    }
 }
 
 /// Why one exchange has failed.
@@ -121,38 +128,41 @@ enum Failure {
 
 async fn probe(node: &NodeCore, target: NodeId) -> Option<BrokenRoute> {
     let address = node.ring.load().state().member(target)?.address.value().clone();
-    let exchange = |is_large, wants_large| exchange(node, target, &address, is_large, wants_large);
-    exchange(true, true).await.err()?;
+    let exchange = |sizes, within| exchange(node, target, &address, sizes, within);
+    exchange((true, true), FIRST_STEP_WITHIN).await.err()?;
 
     // The second attempt tells the directions apart. If it works, the first one has only met a busy moment.
     let (from, to) = (node.name.clone(), node.name_of(target).to_string());
-    let text = match join(exchange(true, false), exchange(false, true)).await {
-        (Ok(()), Ok(())) => return None,
-        (Err(Failure::NoConnection(why)), Err(_)) => format!("{from} cannot connect to {to}: {why}"),
-        (Err(_), Err(_)) => {
-            format!("large messages between {from} and {to} do not arrive, in either direction")
-        }
-        (Err(_), Ok(())) => format!("large messages from {from} do not arrive at {to}"),
-        (Ok(()), Err(_)) => format!("large messages from {to} do not arrive at {from}"),
-    };
-    Some(BrokenRoute { from, to, text })
+    let text =
+        match join(exchange((true, false), SECOND_STEP_WITHIN), exchange((false, true), SECOND_STEP_WITHIN))
+            .await
+        {
+            (Ok(()), Ok(())) => return None,
+            (Err(Failure::NoConnection(why)), Err(_)) => format!("{from} cannot connect to {to}: {why}"),
+            (Err(_), Err(_)) => {
+                let (first, second) = ((&from).min(&to), (&from).max(&to));
+                format!(
+                    "large messages between {first} and {second} do not arrive in time, in either direction"
+                )
+            }
+            (Err(_), Ok(())) => format!("large messages from {from} do not arrive at {to} in time"),
+            (Ok(()), Err(_)) => format!("large messages from {to} do not arrive at {from} in time"),
+        };
+    Some(BrokenRoute { from: node.id, to: target, text })
 }
 
 async fn exchange(
     node: &NodeCore,
     target: NodeId,
     address: &str,
-    is_large: bool,
-    wants_large_reply: bool,
+    (is_large, wants_large_reply): (bool, bool),
+    within: Duration,
 ) -> Result<(), Failure> {
     let Some(network) = node.network() else { return Ok(()) };
     let mut body = vec![0; if is_large { LARGE_BYTES } else { 1 }];
     body[0] = if wants_large_reply { WANTS_LARGE_REPLY } else { 0 };
 
-    match network
-        .call_address(address, families::PROBE, families::VERSION, STEP_WITHIN, Bytes::from(body))
-        .await
-    {
+    match network.call_address(address, families::PROBE, families::VERSION, within, Bytes::from(body)).await {
         Ok((welcome, _)) if welcome.node != target => {
             Err(Failure::NoConnection(format!("{} answers at {address}", welcome.name)))
         }

@@ -87,26 +87,6 @@ fn plan_of(outcome: Outcome) -> Result<PlanStatus, AdministrationRefusal> {
 }
 
 impl ClusterAdministration {
-    /// Whether no partition has to move, no node has hinted data, all known partitions have their data, and every
-    /// member that answers has seen the same state and announced its features. Until then, requests may be refused or
-    /// degraded.
-    fn is_settled(&self, view: &RingView) -> bool {
-        let state = view.state();
-        let behind = state.waiting_for(state.stamp());
-        let caught_up = behind.iter().all(|node| view.availability(*node) == detector::Availability::Down);
-        let whole = state.unrepaired().next().is_none()
-            && self.node.generations.lacking(state, self.node.id).is_empty()
-            && !self.node.has_damage();
-
-        state.is_settled()
-            && whole
-            && super::safety::unsettled_by(&self.node).is_none()
-            && caught_up
-            && !self.node.is_outside()
-            && !self.node.is_forming()
-            && super::setting_administration::are_features_known(&self.node)
-    }
-
     /// Serves the requests of operators through this node and its ring manager.
     pub fn new(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>) -> Self {
         Self { node, ring_manager }
@@ -214,7 +194,7 @@ impl Administration for ClusterAdministration {
             claimant: state.claimant().map(|claimant| state.name_of(claimant)),
             ring_ready: waiting_for.is_empty(),
             waiting_for,
-            settled: self.is_settled(&view),
+            settled: super::safety::is_settled(&self.node, &view),
             epoch: state.target().key().epoch,
             ring_size: state.size().count(),
             members,
@@ -243,7 +223,7 @@ impl Administration for ClusterAdministration {
             claimant: state.claimant().map(|claimant| state.name_of(claimant)),
             ring_ready: waiting_for.is_empty(),
             waiting_for,
-            settled: self.is_settled(&view),
+            settled: super::safety::is_settled(&self.node, &view),
             pending: state.pending().filter_map(|p| Self::partition_status(state, p)).collect(),
             strays: state
                 .hinted()

@@ -1,19 +1,20 @@
-//! Whether a node may stop, and what the cluster has lost. Both come from the present answers of all members.
+//! Asks all members for the facts that the [`verdicts`](super::verdicts) need, and accepts a loss of data.
 
+use super::verdicts::{Absence, Facts, Finding, Progress, SETTINGS, loss_of};
 use crate::cluster::administration::AdministrationRefusal;
-use crate::cluster::capacity;
-use crate::cluster::compatibility::dormant_text;
 use crate::context::cluster_record::{self, Record};
 use crate::context::condition::{self, Condition};
 use crate::context::node_core::NodeCore;
 use crate::context::stability::admitted;
-use crate::context::{losses, metadata, reachability};
-use ringwork_core::cluster::membership::{ClusterState, Status};
+use crate::context::{losses, metadata, reachability, troubles};
+use futures_util::future::join;
+use ringwork_core::cluster::membership::Status;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::copies::Step;
-use ringwork_core::internal::losses::{LostRanges, replicas_of};
+use ringwork_core::internal::losses::LostRanges;
+use ringwork_core::routing::preflist::RingView;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,6 +43,9 @@ pub struct Safety {
     /// Why tombstones have not expired for a long time, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstones_held: Option<String>,
+    /// What a stop costs in this cluster even when it is safe, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cost_of_stop: Option<String>,
 }
 
 /// One of [`Safety::differences`].
@@ -56,57 +60,94 @@ pub struct Difference {
 impl Safety {
     /// Asks all members.
     pub async fn of(node: &NodeCore) -> Self {
-        let conditions = survey(node).await;
-        let state = node.ring.load().state().clone();
-        let lost = numbered(all_losses(node, &conditions));
-
-        let mut obstacles =
-            Vec::from_iter(lost.iter().map(|(module, partitions)| loss_text(module, partitions)));
-        obstacles.extend(obstacles_of_members(node, &state, &conditions));
-        obstacles.extend(raise(node, &state, &conditions));
-        obstacles.extend(lack_of_copies(node, &state));
-        obstacles.extend(lack_of_record(&state, &conditions));
+        let mut facts = facts_of(node, survey(node).await);
+        let mut findings = facts.findings();
         // Callers poll until there is no obstacle, so the dear check comes last.
-        if obstacles.is_empty() {
-            obstacles.extend(reachability::between_members(node).await.into_iter().map(|route| route.text));
+        if !findings.iter().any(|finding| finding.forbids_stop) {
+            facts.broken_routes = reachability::between_members(node).await;
+            findings = facts.findings();
         }
 
+        let obstacles =
+            Vec::from_iter(findings.iter().filter(|it| it.forbids_stop).map(|it| it.text.clone()));
+        let differences = findings.into_iter().filter(|finding| finding.check == SETTINGS);
         Self {
             safe: obstacles.is_empty(),
             obstacles,
-            lost,
-            differences: differences(node, &state, &conditions),
-            tombstones_held: tombstones_held(node, &state, &conditions),
+            differences: differences
+                .map(|it| Difference { is_problem: it.is_problem, text: it.text })
+                .collect(),
+            tombstones_held: facts.tombstones_held(),
+            cost_of_stop: facts.cost_of_stop(),
+            lost: numbered(facts.lost),
         }
     }
 }
 
-/// What keeps the cluster from being settled, apart from transfers. It asks no other node.
+/// Asks all members, and tries the network between them.
+pub async fn examine(node: &NodeCore) -> Vec<Finding> {
+    let (conditions, broken_routes) = join(survey(node), reachability::between_members(node)).await;
+    Facts { broken_routes, ..facts_of(node, conditions) }.findings()
+}
+
+/// The problems that the members know of. It does not try the network, so it can be asked every second.
+pub async fn known_problems(node: &NodeCore, within: Duration) -> Vec<Finding> {
+    let findings = facts_of(node, condition::survey_within(node, within).await).findings();
+    findings.into_iter().filter(|finding| finding.is_problem).collect()
+}
+
+fn facts_of(node: &NodeCore, conditions: Conditions) -> Facts {
+    let view = node.ring.load_full();
+    let absence = |member| match view.availability(member) {
+        Availability::Down => Absence::Down,
+        Availability::Up if condition::is_of_earlier_release(node, member) => Absence::EarlierRelease,
+        _ => Absence::Silent,
+    };
+    let absent = view.state().members().map(|(member, _)| member).filter(|it| !conditions.contains_key(it));
+    let (tombstones_age, interval) = node.modules.times.age_and_interval();
+
+    Facts {
+        state: view.state().clone(),
+        record: node.record().current(),
+        copies: *node.record().copies(),
+        fewest_copies: losses::fewest_copies(node),
+        absences: absent.map(|member| (member, absence(member))).collect(),
+        broken_routes: Vec::new(),
+        lost: all_losses(node, &conditions),
+        tombstones_held_for: Some(tombstones_age).filter(|age| *age >= interval * ROUNDS_MISSED_MAX),
+        conditions,
+    }
+}
+
+fn with_progress<T>(node: &NodeCore, view: &RingView, judge: impl FnOnce(&Progress<'_>) -> T) -> T {
+    let state = view.state();
+    let behind = state.waiting_for(state.stamp());
+    let has_data = node.generations.lacking(state, node.id).is_empty() && !node.has_damage();
+    let is_in_cluster = !node.is_outside() && !node.is_forming();
+    let is_raise_due = node.quorum.n_val > node.copies() && state.members().count() == 1;
+
+    judge(&Progress {
+        state,
+        record: &node.record().current(),
+        has_members_behind: behind.iter().any(|member| view.availability(*member) != Availability::Down),
+        is_whole: has_data && is_in_cluster && super::setting_administration::are_features_known(node),
+        is_raising_copies: is_raise_due || node.record().copies().step != Step::Done,
+    })
+}
+
+/// Whether no transfer, hint or departure is pending. It asks no other node.
+pub(super) fn is_settled(node: &NodeCore, view: &RingView) -> bool {
+    with_progress(node, view, |progress| progress.is_settled())
+}
+
+/// What keeps the cluster from being settled, apart from transfers.
 pub fn unsettled_by(node: &NodeCore) -> Option<String> {
-    if let Some((module, partitions)) = numbered(node.record().current().lost.clone()).pop_first() {
-        return Some(format!("{}; see '{PROGRAM} doctor'", loss_text(&module, &partitions)));
-    }
-
-    // Whoever switches such a node off would leave it a member for ever.
-    let state = node.ring.load().state().clone();
-    let is_leaving = |status| matches!(status, Status::Leaving | Status::Exiting);
-    let leaver = state.members().find(|(_, member)| is_leaving(member.status()));
-    if let Some((leaver, _)) = leaver.filter(|_| state.is_settled()) {
-        let name = state.name_of(leaver);
-        return Some(format!(
-            "{name} has not left yet; if it is switched off, start it, or see '{PROGRAM} cluster down'"
-        ));
-    }
-
-    let is_raise_due = node.quorum.n_val > node.copies() && node.ring.load().state().members().count() == 1;
-    let is_raising = is_raise_due || node.record().copies().step != Step::Done;
-    is_raising.then(|| "the number of copies is being raised, which needs all members".to_owned())
+    with_progress(node, &node.ring.load(), |progress| progress.unsettled_by())
 }
 
 /// Describes the loss of one module.
 pub fn loss_text(module: &str, partitions: &[u16]) -> String {
-    let plural = if partitions.len() == 1 { "" } else { "s" };
-    format!("data of {module} is lost on all replicas in {} partition{plural}", partitions.len())
+    loss_of(module, partitions.len())
 }
 
 fn numbered(lost: LostRanges) -> BTreeMap<String, Vec<u16>> {
@@ -123,141 +164,12 @@ fn all_losses(node: &NodeCore, conditions: &Conditions) -> LostRanges {
     lost
 }
 
-/// Members that do not answer come first, because the others often wait for them.
-fn obstacles_of_members(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<String> {
-    let behind = state.waiting_for(state.stamp());
-    let mut obstacles = Vec::new();
-    for member in admitted(state).filter(|member| !conditions.contains_key(member)) {
-        let why = match node.ring.load().availability(member) {
-            Availability::Down => "is down",
-            // Of an earlier release there is only its last gossip.
-            Availability::Up if condition::is_of_earlier_release(node, member) => {
-                if !behind.contains(&member) {
-                    continue;
-                }
-                "is catching up"
-            }
-            _ => "does not answer",
-        };
-        obstacles.push(format!("{} {why}", state.name_of(member)));
-    }
-
-    for (member, condition) in admitted(state).filter_map(|member| Some((member, conditions.get(&member)?))) {
-        obstacles
-            .extend(condition.obstacles.iter().map(|why| format!("at {}, {why}", state.name_of(member))));
-    }
-    obstacles
-}
-
-/// Names what has held the stable time back for many rounds.
-fn tombstones_held(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Option<String> {
-    let (age, interval) = node.modules.times.age_and_interval();
-    if age < interval * ROUNDS_MISSED_MAX {
-        return None;
-    }
-
-    let silent = admitted(state).find_map(|member| {
-        let why = match conditions.get(&member) {
-            Some(Condition { retention: Some(_), .. }) => return None,
-            None if !condition::is_of_earlier_release(node, member) => "does not answer",
-            _ => "runs an earlier release",
-        };
-        Some(format!("{} {why}", state.name_of(member)))
-    });
-    let busy = conditions.iter().find_map(|(member, condition)| {
-        Some(format!("at {}, {}", state.name_of(*member), condition.holds_tombstones.as_ref()?))
-    });
-
-    let why = silent.or(busy).unwrap_or_else(|| {
-        "not all replicas have been compared yet. For that, each member must reach all others".to_owned()
-    });
-    let age = match age.as_secs() {
-        seconds @ ..7200 => format!("{seconds} s"),
-        seconds => format!("{} hours", seconds / 3600),
-    };
-    Some(format!("no tombstones have expired for {age}: {why}"))
-}
-
 /// A raise of the number of copies may wait for room, so the disks are asked for if one is due.
 async fn survey(node: &NodeCore) -> Conditions {
     match node.quorum.n_val > node.copies_written() {
         true => condition::survey_with_disks(node).await,
         false => condition::survey(node).await,
     }
-}
-
-/// Describes a raise of the number of copies that is under way, or is about to begin.
-fn raise(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Option<String> {
-    let configured = |member| conditions.get(&member).map_or(0, |condition| condition.configured_copies);
-    let wanted = state.members().map(|(member, _)| configured(member)).min()?;
-
-    // The member that has heard least decides.
-    let copies =
-        conditions.values().filter_map(|condition| condition.copies).min().unwrap_or(*node.record().copies());
-    let disks = conditions.iter().filter_map(|(member, condition)| Some((*member, condition.disk.as_ref()?)));
-    let lack = capacity::obstacle_to_raise(state, disks, copies.written, wanted);
-    if let Some(lack) = lack.filter(|_| copies.step == Step::Done) {
-        return Some(format!("the number of copies is not raised to {wanted} yet, because {lack}"));
-    }
-
-    let copies = if copies.step == Step::Done { copies.next(wanted) } else { copies };
-    (copies.step != Step::Done).then(|| {
-        format!(
-            "the number of copies is being raised from {} to {}, which needs all members",
-            copies.before, copies.written
-        )
-    })
-}
-
-/// Without the record, a node could restart with the wrong program unnoticed. It is made once all members answer.
-fn lack_of_record(state: &ClusterState, conditions: &Conditions) -> Option<String> {
-    let is_due =
-        conditions.len() == state.members().count() && conditions.values().any(|it| it.copies.is_none());
-    is_due.then(|| "the cluster is recording its program and its number of copies".to_owned())
-}
-
-fn lack_of_copies(node: &NodeCore, state: &ClusterState) -> Option<String> {
-    let is_on_one_node = |range| {
-        replicas_of(state.size(), range, node.copies())
-            .all(|replica| state.holder(replica) == state.holder(range))
-    };
-    let range = state.size().partitions().find(|range| is_on_one_node(*range))?;
-
-    let advice = match () {
-        () if node.copies() == 1 => "raise quorum.n_val".to_owned(),
-        () if state.pending().next().is_some() => "wait until the partitions have moved".to_owned(),
-        () if admitted(state).count() < state.members().count() => {
-            format!("admit the joining nodes with '{PROGRAM} cluster plan' and 'commit'")
-        }
-        () => "join more nodes".to_owned(),
-    };
-    Some(format!("{} has the only copies of some keys: {advice}", state.name_of(state.holder(range)?)))
-}
-
-fn differences(node: &NodeCore, state: &ClusterState, conditions: &Conditions) -> Vec<Difference> {
-    let record = node.record().current();
-    let raise = raise(node, state, conditions);
-    let copies = node.copies_written();
-
-    let mut found = Vec::new();
-    for (member, condition) in conditions {
-        let name = state.name_of(*member);
-        if let Some(lack) = condition.program.lack_of(&record.program) {
-            found.push((true, format!("the program of {name} lacks {lack}, which other members run")));
-        }
-        found.extend(condition.dormant_modules.iter().map(|module| (false, dormant_text(&name, module))));
-
-        let configured = condition.configured_copies;
-        if configured != copies && raise.is_none() {
-            // Without a record, each member follows its own setting.
-            let text = format!(
-                "{name} has quorum.n_val = {configured}, and the cluster keeps {copies} until all members agree"
-            );
-            found.push((record.copies.is_none(), text));
-        }
-    }
-    found.extend(raise.map(|text| (false, text)));
-    found.into_iter().map(|(is_problem, text)| Difference { is_problem, text }).collect()
 }
 
 /// This node's part of [`Safety`], for a readiness probe: why it is not back in service since its start. Once it has
@@ -267,8 +179,8 @@ pub async fn obstacle_since_start(node: &NodeCore) -> Option<String> {
         return Some(why);
     }
 
-    let is_in_service = condition::has_caught_up(node) || cannot_be_helped(node).await;
-    if is_in_service { None } else { condition::backlog(node) }
+    let is_in_service = troubles::has_caught_up(node) || cannot_be_helped(node).await;
+    if is_in_service { None } else { troubles::obstacle_to_return(node) }
 }
 
 /// A node on an empty volume has nothing to catch up on, although the member in whose place it runs is missing.
@@ -305,7 +217,8 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
         return false;
     }
     let uptime = node.clock.moment();
-    if up < members.len() {
+    // A program that does not work has to stop its rollout, unless no member that runs is in service.
+    if up < members.len() && (uptime <= MEMBERS_HEARD_WITHIN || !troubles::is_program_in_doubt(node)) {
         return uptime > MEMBERS_HEARD_WITHIN;
     }
 
@@ -315,8 +228,8 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
         return false;
     }
     let conditions = survey(node).await;
-    let are_all_behind =
-        members.iter().all(|member| conditions.get(member).is_some_and(|condition| !condition.has_caught_up));
+    let mut running = members.iter().filter(|member| view.availability(**member) != Availability::Down);
+    let are_all_behind = running.all(|member| conditions.get(member).is_some_and(|it| !it.has_caught_up));
     has_started_with_all.fetch_or(are_all_behind, Ordering::Relaxed);
     are_all_behind
 }

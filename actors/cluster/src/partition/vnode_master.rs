@@ -188,6 +188,10 @@ impl<V: Vnode> VnodeMaster<V> {
     /// Starts the master of `service` on the calling thread.
     pub fn start(service: Arc<ServiceCore<V>>) -> Postbox<Self> {
         let in_flight_max = service.node.limits.master_in_flight_max;
+        if service.actors.is_some() {
+            service.node.modules.actors.expect(V::SERVICE);
+        }
+
         let (lives, deaths, runners) = Default::default();
         Postbox::start(in_flight_max, |me| Self {
             service,

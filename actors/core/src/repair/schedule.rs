@@ -446,8 +446,21 @@ impl Schedule {
 
     /// Whether a partition that was unverified has been compared with all other replicas since.
     pub fn is_verified(&self, size: RingSize, n: usize, partition: Partition) -> bool {
+        self.is_verified_except(size, n, partition, |_| false)
+    }
+
+    /// The same, but these replicas need no comparison.
+    #[doc(hidden)]
+    pub fn is_verified_except(
+        &self,
+        size: RingSize,
+        n: usize,
+        partition: Partition,
+        is_left_out: impl Fn(Partition) -> bool,
+    ) -> bool {
         let lacks_nothing = |state: &PairState| state.was_compared || state.has_fetched_all;
-        pairs_with(size, n, partition).all(|pair| self.states.get(&pair).is_some_and(lacks_nothing))
+        pairs_with(size, n, partition)
+            .all(|pair| is_left_out(pair.theirs) || self.states.get(&pair).is_some_and(lacks_nothing))
     }
 
     /// To be called before [`Self::ended`] if an exchange has only fetched.

@@ -78,6 +78,8 @@ pub struct RingView {
     incomplete: BTreeSet<Partition>,
     /// The completeness epoch for which this view was made.
     completeness_epoch: u64,
+    /// See [`Self::with_checked_services`].
+    checked_services: Option<BTreeSet<&'static str>>,
 }
 
 /// Whether a vnode may serve a request.
@@ -153,7 +155,33 @@ impl RingView {
             }
         }
 
-        Self { me, state, nodes, holders, services, incomplete, completeness_epoch: 0 }
+        Self {
+            me,
+            state,
+            nodes,
+            holders,
+            services,
+            incomplete,
+            completeness_epoch: 0,
+            checked_services: None,
+        }
+    }
+
+    /// Names the services that have a health check. A holder that does not report any other service lacks it in its
+    /// program, as during the rollout that adds or drops a module. It gets no fallback for that service: it could not
+    /// take the hints, and they would keep its replicas of all other services incomplete.
+    #[doc(hidden)]
+    pub fn with_checked_services(mut self, services: Option<&BTreeSet<&'static str>>) -> Self {
+        self.checked_services = services.cloned();
+        self
+    }
+
+    /// Whether the program of a member lacks a service.
+    #[doc(hidden)]
+    pub fn lacks_in_program(&self, holder: NodeId, service: &str) -> bool {
+        let is_unchecked = self.checked_services.as_ref().is_some_and(|checked| !checked.contains(service));
+        is_unchecked
+            && self.state.reports().get(&holder).is_some_and(|report| !report.services.contains(service))
     }
 
     /// Sets the completeness epoch for which this view was made. Replicas that it shows as complete count as incomplete
@@ -232,16 +260,17 @@ impl RingView {
     /// The active preference list: the holders of the first n partitions clockwise from the hash. A holder that is down
     /// or does not run the service is replaced by a fallback: the next distinct node clockwise that can be asked and
     /// has none of these replicas. If there is no such node left, a node is used twice. n is at most Q. The list is
-    /// shorter than n only if no node at all can be asked.
+    /// shorter than n only if no node at all can be asked, or if the program of a holder lacks the service.
     #[inline]
     pub fn preflist(&self, service: &str, hash: &KeyHash, n: usize) -> Preflist {
         let mut list = Preflist::new();
-        self.fill(&mut list, self.able(service), self.size().partition_of(hash), n.min(self.size().count()));
+        self.fill(&mut list, service, self.size().partition_of(hash), n.min(self.size().count()));
         list
     }
 
     /// Fills the list in place: a list takes 230 bytes, and returning a local variable would copy it.
-    fn fill(&self, list: &mut Preflist, able: &[bool], first: Partition, n: usize) {
+    fn fill(&self, list: &mut Preflist, service: &str, first: Partition, n: usize) {
+        let able = self.able(service);
         let mut missing = false;
         for step in 0..n {
             let partition = self.size().clockwise(first, step);
@@ -252,7 +281,7 @@ impl RingView {
             list.push(PreflistEntry { partition, node: ownership.holder, role, possession: *ownership });
         }
         if missing {
-            self.stand_in(able, first, list);
+            self.stand_in(service, first, list);
         }
     }
 
@@ -296,12 +325,14 @@ impl RingView {
 
     /// Replaces the node of each fallback entry, which is the unavailable holder so far, by the actual fallback.
     #[cold]
-    fn stand_in(&self, able: &[bool], first: Partition, list: &mut Preflist) {
-        let n = list.len();
+    fn stand_in(&self, service: &str, first: Partition, list: &mut Preflist) {
+        let (able, n) = (self.able(service), list.len());
+        list.retain(|entry| entry.role == Role::Primary || !self.lacks_in_program(entry.node, service));
+
         // One walk around the ring, which starts after the last replica and ends as soon as all fallbacks are found.
         let mut walk = self.walk(first, n).filter_map(|partition| self.able_holder(able, partition));
         let mut again = None;
-        for at in 0..n {
+        for at in 0..list.len() {
             if list[at].role == Role::Primary {
                 continue;
             }

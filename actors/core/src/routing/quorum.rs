@@ -473,6 +473,13 @@ impl ReadQuorum {
         })
     }
 
+    /// Asks the replicas on slow nodes after the other primaries. To be called before the first step.
+    #[doc(hidden)]
+    pub fn postpone(&mut self, is_slow: impl Fn(NodeId) -> bool) {
+        debug_assert!(!self.asked.contains(&true), "a replica has been asked already");
+        self.order.sort_by_key(|place| self.places.get(*place).map(|p| (!p.primary, is_slow(p.node))));
+    }
+
     /// The number of complete replicas that must answer.
     pub fn answers_needed(&self) -> usize {
         self.rules.r

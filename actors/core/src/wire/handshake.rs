@@ -39,6 +39,8 @@ pub const FEATURE_SINGLE_UPDATES: u64 = 1 << 8;
 pub(crate) const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
 /// The other crates have it from `internal::features`.
 pub(crate) const FEATURE_CAUSES: u64 = 1 << 10;
+/// The other crates have it from `internal::features`.
+pub(crate) const FEATURE_TUNNELS: u64 = 1 << 11;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS
@@ -47,7 +49,8 @@ pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REQUEST_IDS
     | FEATURE_SINGLE_UPDATES
     | FEATURE_LARGE_CLUSTERS
-    | FEATURE_CAUSES;
+    | FEATURE_CAUSES
+    | FEATURE_TUNNELS;
 /// The format version of `Hello` and `Welcome`.
 const LAYOUT: u16 = 1;
 

@@ -49,6 +49,8 @@ pub(crate) struct Summary {
     pub(crate) without_spare: usize,
     /// Their rows here are damaged.
     pub(crate) damaged: usize,
+    /// The program lacks entities of the cluster, and the replicas here have no keys of them.
+    pub(crate) has_no_lacked_keys: bool,
     /// In the groups that it leads.
     pub(crate) stuck_runs: usize,
     pub(crate) lags: Lags,

@@ -25,6 +25,7 @@ use ringwork_core::cluster::membership::{ClusterState, TargetKey};
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::internal::features::DISK_HEALTH;
 use ringwork_core::knobs;
+use ringwork_core::module::store::KeyRange;
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
@@ -486,9 +487,26 @@ impl GroupWorker {
         has_other_fitness || reaches_others || (before.target, before.disk) != (now.target, now.disk)
     }
 
+    /// Whether no key is stored of the entities that the cluster runs and this program lacks. Rows that cannot be read
+    /// may have some.
+    fn has_no_lacked_keys(&self) -> bool {
+        let record = self.local.node.record();
+        if !record.lacks_entities() {
+            return false;
+        }
+
+        let has_none = |name: &String| {
+            let range = KeyRange::prefix(&crate::store::rows::states(name, ""));
+            let mut tables = self.groups.values().filter_map(|group| group.rows.as_ref());
+            tables.all(|rows| rows.keys(&range, 1).is_ok_and(|keys| keys.is_empty()))
+        };
+        record.program_needed().entities.difference(&record.own.program.entities).all(has_none)
+    }
+
     fn publish_summary(&mut self) {
         let RoundInput { now, may_vote, target, ref reachable, .. } = self.round_input;
         let mut summary = Summary { target, copies: self.preferences.copies, ..Summary::default() };
+        summary.has_no_lacked_keys = self.has_no_lacked_keys();
 
         for group in self.groups.values_mut() {
             group.comparand.take_if(|comparand| comparand.is_forgotten(now));

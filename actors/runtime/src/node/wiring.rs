@@ -15,6 +15,7 @@ use ringwork_cluster::cluster::introduction;
 use ringwork_cluster::cluster::joining;
 use ringwork_cluster::cluster::metadata_manager::{MetadataGossip, MetadataManager};
 use ringwork_cluster::cluster::ring_manager::{OwnershipNotice, RingManager, RingMessage};
+use ringwork_cluster::context::full_disks;
 use ringwork_cluster::context::node_calls::Sent;
 use ringwork_cluster::context::node_core::{Ending, HandoffNotice, NodeCore};
 use ringwork_cluster::context::reachability;
@@ -24,6 +25,7 @@ use ringwork_cluster::partition::remote::{
     RootsAsked, TreesAsked, decode_head, decode_page_head, refuse, refuse_page,
 };
 use ringwork_core::cluster::membership::Status;
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::codec;
 use ringwork_net::families;
@@ -348,6 +350,7 @@ impl NetworkHandler for Wiring {
             (families::FORGOTTEN, None) => {
                 self.old_data.hear_forgotten(&self.node, from.node, &incoming.body)
             }
+            (families::FULL_DISK, None) => full_disks::hear(&self.node, from.node, &incoming.body),
             (families::GOSSIP, None) => self.tell_agent(AgentMessage::Gossip(from.node, incoming.body)),
             (families::METADATA, None) => {
                 let parts = self.parts.load();
@@ -389,6 +392,14 @@ impl NetworkHandler for Wiring {
         if !self.is_connected(node) {
             self.tell_agent(AgentMessage::Ended(node));
         }
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        self.node.ring.load().availability(node) == Availability::Up
+    }
+
+    fn answers_only_others(&self, node: NodeId) -> bool {
+        self.node.peers.detours.contains(node)
     }
 
     fn is_member(&self, node: NodeId) -> MemberCheck {

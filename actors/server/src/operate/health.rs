@@ -4,6 +4,7 @@ use super::disk::DiskState;
 use crate::modules::ProgramIdentity;
 use actix_web::{HttpResponse, web};
 use ringwork_cluster::cluster::administration::MemberStatus;
+use ringwork_cluster::context::troubles;
 use ringwork_cluster::operator::safety;
 use ringwork_http::front::AppState;
 use ringwork_replication::Replication;
@@ -92,40 +93,42 @@ pub(super) async fn live() -> HttpResponse {
     HttpResponse::Ok().json(Live { live: true })
 }
 
-pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
-    // Such a node is cut off from the others, so load balancers should avoid it.
-    let is_revoked = state.security.certificates().is_some_and(|own| own.is_own_revoked());
-    let is_blocked = state.core.has_blocked_worker();
-    let is_draining = state.core.modules.draining.has_begun();
-    let is_leaving = state.core.automation().is_some_and(|automation| automation.has_begun_to_leave());
-    if state.is_ready() && !is_leaving && !is_draining && !is_revoked && !is_blocked {
-        HttpResponse::Ok().json(Readiness { ready: true, why: None, seeds: None })
-    } else {
-        let why = match (state.core.is_stopping() || is_draining, state.core.is_outside()) {
-            (true, _) => "stopping",
-            (false, true) => "waiting to be taken into a cluster by one of its seeds",
-            _ if is_leaving => "leaving the cluster",
-            _ if state.core.is_forming() => "waiting for cluster.expected_nodes to form the cluster",
-            _ if state.core.metadata.is_awaited() => {
-                "waiting for the settings of the cluster that it has joined"
-            }
-            _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",
-            _ if is_blocked => "a method blocks one of its workers; 'doctor' names it",
-            _ if is_revoked => "the certificate of this node is revoked",
-            _ if ringwork_http::front::access::is_locked(&state) => {
-                "waiting for another member to confirm its security settings"
-            }
-            (false, false) => "starting",
-        };
-        let seeds = state.core.founding.waits_for();
-        let seeds = (state.core.is_outside() && !seeds.is_empty()).then(|| serde_json::json!(*seeds));
-        HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why: Some(why.to_owned()), seeds })
+/// The reasons for not being ready that only the HTTP server knows.
+pub(super) fn why_front_is_closed(state: &AppState) -> Option<&'static str> {
+    match () {
+        // Such a node is cut off from the others, so load balancers should avoid it.
+        () if state.security.certificates().is_some_and(|own| own.is_own_revoked()) => {
+            Some("cut off, because the certificate of this node is revoked")
+        }
+        () if ringwork_http::front::access::is_locked(state) => {
+            Some("waiting for another member to confirm its security settings")
+        }
+        () => (!state.is_ready()).then_some("starting"),
     }
+}
+
+fn why_not_ready(state: &AppState) -> Option<&'static str> {
+    troubles::why_not_ready(&state.core).or_else(|| why_front_is_closed(state))
+}
+
+/// What the readiness probe says, for the status, the reports and the metrics.
+pub(super) fn is_ready(state: &AppState) -> bool {
+    why_not_ready(state).is_none()
+}
+
+pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
+    let Some(why) = why_not_ready(&state) else {
+        return HttpResponse::Ok().json(Readiness { ready: true, why: None, seeds: None });
+    };
+
+    let seeds = state.core.founding.waits_for();
+    let seeds = (state.core.is_outside() && !seeds.is_empty()).then(|| serde_json::json!(*seeds));
+    HttpResponse::ServiceUnavailable().json(Readiness { ready: false, why: Some(why.to_owned()), seeds })
 }
 
 /// The readiness probe for an orchestrator that stops the next node when this one passes.
 pub(super) async fn safe(state: web::Data<AppState>) -> HttpResponse {
-    if state.is_ready()
+    if is_ready(&state)
         && let Some(why) = safety::obstacle_since_start(&state.core).await
     {
         let why = Some(format!("catching up: {why}"));
@@ -169,7 +172,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         time_zones: super::time_zones::version(),
         pid: std::process::id(),
         boot: core.boot.0,
-        ready: state.is_ready(),
+        ready: is_ready(&state),
         settled: cluster.settled,
         unsettled_by: safety::unsettled_by(core),
         stopping: core.is_stopping(),

@@ -2,6 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use ringwork_cluster::cluster::administration::Availability;
+use ringwork_cluster::context::troubles::{self, Part};
 use ringwork_cluster::operator::handoff_metrics;
 use ringwork_cluster::outbox::failing;
 use ringwork_http::front::AppState;
@@ -59,8 +60,16 @@ fn add_cluster(state: &AppState, metrics: &mut Metrics) {
     let labels = [("node", &*state.core.name), ("version", env!("CARGO_PKG_VERSION"))];
     metrics.gauge("node_info", "Always 1, with the node's name and version as labels.").with(&labels, 1.0);
     add_program(state, metrics);
-    metrics.gauge("ready", "Whether the node serves requests.").set(state.is_ready());
+    metrics.gauge("ready", "Whether the node serves requests.").set(super::health::is_ready(state));
     metrics.gauge("settled", "Whether no partition has yet to move.").set(cluster.settled);
+
+    let troubles = troubles::of(&state.core);
+    let has_problem = |part| troubles.iter().any(|it| it.part == part && it.effect.is_problem());
+    let help = "Whether a module of this node fails at its start, or has vnodes that wait for a restart.";
+    metrics.gauge("modules_failing", help).set(has_problem(Part::Modules));
+    let help = "Whether this node reaches a member that is up only through a third one, or not at all.";
+    let has_broken_route = has_problem(Part::Network) || !troubles::tunnelled(&state.core).is_empty();
+    metrics.gauge("routes_broken", help).set(has_broken_route);
 
     let joining = cluster.members.iter().filter(|member| member.status == "joining").count();
     metrics.gauge("members_joining", "Nodes that wait for a commit, and hold no data yet.").set(joining);

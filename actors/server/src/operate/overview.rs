@@ -7,10 +7,12 @@ use super::metrics::certificate_expires_s;
 use crate::modules::ProgramIdentity;
 use crate::settings::shared::SharedValue;
 use actix_web::{HttpRequest, HttpResponse, web};
-use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::future::{OptionFuture, join_all, join3};
 use ringwork_cluster::cluster::administration::{ClusterStatus, TransferStatus};
 use ringwork_cluster::context::automation::AutomationStatus;
 use ringwork_cluster::context::backlog::Backlog;
+use ringwork_cluster::operator::safety;
+use ringwork_cluster::operator::verdicts::Finding;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::wire::codec;
 use ringwork_http::front::AppState;
@@ -57,6 +59,9 @@ pub struct Overview {
     /// The calls that block a thread of a member now, in words.
     #[serde(default)]
     pub blocking: Vec<String>,
+    /// What needs action now, as far as the members know without trying the network.
+    #[serde(default)]
+    pub(crate) problems: Vec<Finding>,
 }
 
 /// What a node says about itself. Nodes send it as JSON, so that it can gain fields.
@@ -155,7 +160,7 @@ fn report(state: &AppState) -> Report {
         time_zones: super::time_zones::version().map(str::to_owned),
         http_address: state.address.to_string(),
         uptime_ms: core.clock.moment().as_millis() as u64,
-        ready: state.is_ready(),
+        ready: super::health::is_ready(state),
         secured: state.security.is_required(),
         certificate_expires_s: certificate_expires_s(state),
         clock_offset_ms: core.clock_offset_ms(),
@@ -185,6 +190,9 @@ fn report(state: &AppState) -> Report {
 /// Gives the other members this node's report from now on.
 pub(crate) fn answer_members(state: &web::Data<AppState>) {
     let weak = Arc::downgrade(&state.clone().into_inner());
+    let of_front = weak.clone();
+    state.core.modules.troubles.ask_front(move || super::health::why_front_is_closed(&*of_front.upgrade()?));
+
     state.core.calls.answer(NAME, move |_, answer| {
         let json = weak.upgrade().and_then(|state| serde_json::to_string(&report(&state)).ok());
         json.and_then(|json| codec::encode(&json).ok()).map(answer);
@@ -214,8 +222,9 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
 
     let core = &state.core;
     let links = state.module::<Arc<Replication>>().ok().filter(|links| links.is_used());
-    let (reports, replication) =
-        join(reports_of_members(&state), OptionFuture::from(links.map(|links| links.status()))).await;
+    let replication = OptionFuture::from(links.map(|links| links.status()));
+    let (reports, problems, replication) =
+        join3(reports_of_members(&state), safety::known_problems(core, REPORT_WITHIN), replication).await;
 
     changes::answer(Ok(Overview {
         cluster: state.administration.cluster_status(),
@@ -228,5 +237,6 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         replication,
         quarantined: super::quarantine::described(core),
         blocking: core.blocking_calls(),
+        problems,
     }))
 }

@@ -1,9 +1,9 @@
-//! The routes of `ringwork wait safe` and `ringwork accept-loss`, and the probe of the network for `ringwork doctor`.
+//! The routes of `ringwork wait safe` and `ringwork accept-loss`, and the findings for `ringwork doctor`.
 
 use actix_web::web::{self, Payload};
 use actix_web::{HttpRequest, HttpResponse};
-use ringwork_cluster::context::reachability::{self, BrokenRoute};
 use ringwork_cluster::operator::safety::{self, Safety};
+use ringwork_cluster::operator::verdicts::Finding;
 use ringwork_http::front::changes::{answer, nothing};
 use ringwork_http::front::input::Query;
 use ringwork_http::front::{AppState, Problem, only_get};
@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 pub const PATH: &str = "/admin/safety";
 /// `POST` answers with [`AcceptedLoss`].
 pub const ACCEPT_PATH: &str = "/admin/accept-loss";
-/// `GET` answers with [`NetworkProbe`].
-pub const NETWORK_PATH: &str = "/admin/network";
+/// `GET` answers with [`Examination`].
+pub const FINDINGS_PATH: &str = "/admin/findings";
 
-/// The result of trying the network between the members.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
+/// The result of asking all members, and of trying the network between them.
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
-pub struct NetworkProbe {
-    /// The routes that do not carry data.
-    pub broken: Vec<BrokenRoute>,
+pub struct Examination {
+    /// Those that others may follow from come first.
+    pub findings: Vec<Finding>,
 }
 
 /// What is served again.
@@ -36,7 +36,7 @@ pub struct AcceptedLoss {
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     let others = async |request: HttpRequest| Problem::method(request.method().as_str(), "POST").response();
     config.service(only_get(PATH, web::get().to(show)));
-    config.service(only_get(NETWORK_PATH, web::get().to(probe)));
+    config.service(only_get(FINDINGS_PATH, web::get().to(examine)));
     config.service(web::resource(ACCEPT_PATH).post(accept).default_service(web::to(others)));
 }
 
@@ -47,11 +47,9 @@ async fn show(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse 
     }
 }
 
-async fn probe(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
+async fn examine(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     match Query::parse_only(&request, &[]) {
-        Ok(_) => {
-            HttpResponse::Ok().json(NetworkProbe { broken: reachability::between_members(&state.core).await })
-        }
+        Ok(_) => HttpResponse::Ok().json(Examination { findings: safety::examine(&state.core).await }),
         Err(problem) => problem.response(),
     }
 }

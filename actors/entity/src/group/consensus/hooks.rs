@@ -134,6 +134,10 @@ impl Replicas for Consensus {
         locked(&self.local.summaries).iter().any(|summary| summary.target.is_none() || summary.replicas > 0)
     }
 
+    fn may_have_keys_of_lacked_entities(&self) -> bool {
+        self.exist() && locked(&self.local.summaries).iter().any(|summary| !summary.has_no_lacked_keys)
+    }
+
     fn are_placed(&self, state: &ClusterState) -> bool {
         if !self.exist() {
             return !self.expects_creation(state)

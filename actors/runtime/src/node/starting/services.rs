@@ -85,6 +85,14 @@ pub(super) struct RunningServices {
     pub(super) repairing: Vec<Box<dyn FnOnce() + Send>>,
 }
 
+/// Whether this node lacked a service in its last run. The other members have kept no hints for it then.
+fn is_new_here(core: &NodeCore, service: &str) -> bool {
+    let view = core.ring.load();
+    let reports = view.state().reports();
+    let has_lacked = reports.get(&core.id).is_some_and(|own| !own.services.contains(service));
+    has_lacked && core.checked_services.get().is_some_and(|checked| !checked.contains(service))
+}
+
 pub(super) async fn start_services(
     core: &Arc<NodeCore>,
     services: Vec<ServiceStart>,
@@ -95,6 +103,9 @@ pub(super) async fn start_services(
             create_keyspaces(core, name)?;
         }
         core.unverified.expect(name);
+    }
+    for ServiceStart { name, .. } in services.iter().filter(|service| is_new_here(core, service.name)) {
+        core.note_all_missed(name);
     }
     mark_hinted(core)?;
     let mut hosted = Vec::new();

@@ -21,7 +21,8 @@
  *   jobs: Record<string, {run_here: boolean}>}} Replication
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
  *   now_ms: number, last_backup: {finished_ms: number} | null, replication: Replication | null,
- *   replication_findings: [boolean, string][], quarantined: string[], blocking: string[], latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
+ *   replication_findings: [boolean, string][], quarantined: string[], blocking: string[],
+ *   problems: {text: string}[], latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
  */
 
 const OVERVIEWS_KEPT = 61;
@@ -219,6 +220,12 @@ function showAutomation({ reports, now_ms: now }) {
 }
 
 /** @param {Overview} overview */
+function showProblems({ problems }) {
+  find("#problems-card").hidden = !problems.length;
+  show("#problems", ...problems.map(({ text }) => make("p", "bad", `${text}.`)));
+}
+
+/** @param {Overview} overview */
 function showMethods(overview) {
   const lines = [
     ...overview.blocking.map((call) => make("p", "bad", `${call}.`)),
@@ -274,6 +281,7 @@ function healthOf(overview) {
   if (down) return ["bad", `${counted(down, "node")} down`];
   if (bad) return ["bad", `${counted(disks(bad), "disk")} ${bad}`];
   if (blocking.length) return ["bad", "a method hangs"];
+  if (overview.problems.length) return ["bad", counted(overview.problems.length, "problem")];
   if (quarantined.length) return ["bad", `${counted(quarantined.length, "call")} in quarantine`];
   if (Object.values(reports).some((report) => report.visitors?.some(([isProblem]) => isProblem))) return ["bad", "visitors are refused"];
   const linked = Object.values(replication?.links ?? {}).flatMap((link) => Object.values(link.modules));

@@ -62,7 +62,7 @@ async function showCluster(overview) {
   document.title = `${PROGRAM} ${cluster.node}`;
   show("#node", cluster.node);
   showHealth(...healthOf(overview));
-  for (const showPart of [showMembers, showMember, showAutomation, showMethods, showModules, showTransfers, showLinks, showChanges]) showPart(overview);
+  for (const showPart of [showProblems, showMembers, showMember, showAutomation, showMethods, showModules, showTransfers, showLinks, showChanges]) showPart(overview);
   showRing(cluster.members);
   offer("probe", "service", [...new Set(cluster.members.flatMap((member) => member.services))].sort());
   probe();

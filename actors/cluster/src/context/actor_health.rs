@@ -1,0 +1,171 @@
+//! Whether the actors of this node work. Their supervisors count messages and report failures, and this module decides
+//! when an actor has started, is stuck, or is in a crash loop.
+
+use ringwork_core::ids::Partition;
+use ringwork_platform::locks::locked;
+use ringwork_platform::time::Moment;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+/// An actor has started once it has run this long. That covers the first ticks of most intervals.
+const PROBATION: Duration = Duration::from_secs(3);
+/// Two runs in a row that are shorter are a crash loop.
+const SHORT_RUN: Duration = Duration::from_secs(60);
+/// Requests wait ten seconds by default.
+const STUCK_AFTER: Duration = Duration::from_secs(8);
+
+/// The counters of one run of an actor.
+#[derive(Default)]
+pub(crate) struct ActorRun {
+    pub(crate) posted: AtomicU64,
+    pub(crate) taken: AtomicU64,
+    /// When it had got its entries.
+    pub(crate) begun_at: OnceLock<Moment>,
+}
+
+#[derive(Default)]
+struct Actor {
+    /// `None` between two runs.
+    run: Option<Arc<ActorRun>>,
+    /// The number of messages that it had taken, and since when others have waited behind these.
+    stall: Option<(u64, Moment)>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    why: String,
+    run_for: Duration,
+    is_repeated: bool,
+}
+
+impl Actor {
+    /// For how long it has been taking messages.
+    fn age(&self, now: Moment) -> Duration {
+        let run = self.run.as_ref().filter(|run| run.taken.load(Ordering::Relaxed) > 0);
+        run.and_then(|run| run.begun_at.get()).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
+    }
+
+    fn watch(&mut self, now: Moment) {
+        let run = self.run.as_ref().filter(|run| run.begun_at.get().is_some());
+        let counts = run.map(|run| (run.taken.load(Ordering::Relaxed), run.posted.load(Ordering::Relaxed)));
+        let waiting = counts.filter(|(taken, posted)| posted > taken).map(|(taken, _)| taken);
+        self.stall = waiting.map(|taken| self.stall.filter(|stall| stall.0 == taken).unwrap_or((taken, now)));
+
+        let age = self.age(now);
+        self.failure.take_if(|failure| age > 2 * failure.run_for + PROBATION);
+    }
+
+    fn fault(&self, now: Moment) -> Option<String> {
+        if self.stall.is_some_and(|(_, since)| now >= since + STUCK_AFTER) {
+            return Some("takes no messages: an actor waits for something, or blocks".to_owned());
+        }
+        let failure = self.failure.as_ref().filter(|it| it.is_repeated || it.run_for < PROBATION)?;
+        Some(format!("fails soon after each start: {}", failure.why))
+    }
+}
+
+/// The actors by module and partition.
+#[derive(Default)]
+pub(crate) struct ActorHealth(Mutex<BTreeMap<&'static str, BTreeMap<Partition, Actor>>>);
+
+impl ActorHealth {
+    /// Records that a module has an actor for each of its partitions.
+    pub(crate) fn expect(&self, module: &'static str) {
+        locked(&self.0).entry(module).or_default();
+    }
+
+    pub(crate) fn note_start(&self, module: &'static str, partition: Partition, run: Arc<ActorRun>) {
+        let mut all = locked(&self.0);
+        let actor = all.entry(module).or_default().entry(partition).or_default();
+        (actor.run, actor.stall) = (Some(run), None);
+    }
+
+    /// `failure` says why the actor has ended, unless it was dismissed, or a message may have been the cause.
+    pub(crate) fn note_end(
+        &self,
+        (module, partition): (&'static str, Partition),
+        run: &Arc<ActorRun>,
+        failure: Option<&str>,
+        now: Moment,
+    ) {
+        let mut all = locked(&self.0);
+        let Some(actor) = all.get_mut(module).and_then(|actors| actors.get_mut(&partition)) else { return };
+        // A dismissed actor can end after the start of the next one.
+        if !actor.run.as_ref().is_some_and(|present| Arc::ptr_eq(present, run)) {
+            return;
+        }
+
+        let run_for = actor.age(now);
+        (actor.run, actor.stall) = (None, None);
+        if let Some(why) = failure.filter(|_| run_for < SHORT_RUN) {
+            actor.failure =
+                Some(Failure { why: why.to_owned(), run_for, is_repeated: actor.failure.is_some() });
+        }
+    }
+
+    /// To be called every second.
+    pub(crate) fn watch(&self, now: Moment) {
+        locked(&self.0).values_mut().flat_map(BTreeMap::values_mut).for_each(|actor| actor.watch(now));
+    }
+
+    /// A module whose actor is on probation in one of these partitions.
+    pub(crate) fn starting(&self, held: &[Partition], now: Moment) -> Option<&'static str> {
+        let is_starting = |actor: Option<&Actor>| actor.is_none_or(|actor| actor.age(now) < PROBATION);
+        let all = locked(&self.0);
+        let mut modules = all.iter().filter(|(_, actors)| held.iter().any(|it| is_starting(actors.get(it))));
+        modules.next().map(|(module, _)| *module)
+    }
+
+    /// Describes a module whose actor does not work in one of these partitions.
+    pub(crate) fn fault(&self, held: &[Partition], now: Moment) -> Option<String> {
+        locked(&self.0).iter().find_map(|(module, actors)| {
+            let fault = held.iter().find_map(|partition| actors.get(partition)?.fault(now))?;
+            Some(format!("the module {module} {fault}"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: fn(u64) -> Moment = Moment::from_secs;
+    const HELD: [Partition; 1] = [Partition(0)];
+
+    fn start(health: &ActorHealth, seconds: u64, taken: u64) -> Arc<ActorRun> {
+        let run = Arc::new(ActorRun { posted: 1.into(), taken: taken.into(), begun_at: AT(seconds).into() });
+        health.note_start("lists", HELD[0], run.clone());
+        run
+    }
+
+    fn is_faulty_at(health: &ActorHealth, seconds: u64) -> bool {
+        health.watch(AT(seconds));
+        health.fault(&HELD, AT(seconds)).is_some()
+    }
+
+    #[test]
+    fn an_actor_that_takes_no_message_has_not_started() {
+        let health = ActorHealth::default();
+        let run = start(&health, 0, 0);
+        assert!(!is_faulty_at(&health, 1) && is_faulty_at(&health, 9));
+        assert_eq!(health.starting(&HELD, AT(9)), Some("lists"));
+
+        run.taken.store(1, Ordering::Relaxed);
+        assert!(!is_faulty_at(&health, 10) && health.starting(&HELD, AT(10)).is_none());
+    }
+
+    #[test]
+    fn a_crash_loop_lasts_until_a_run_is_clearly_longer() {
+        let health = ActorHealth::default();
+        for (begin, is_loop) in [(0, false), (20, true)] {
+            let run = start(&health, begin, 1);
+            health.note_end(("lists", HELD[0]), &run, Some("a panic"), AT(begin + 10));
+            assert_eq!(is_faulty_at(&health, begin + 10), is_loop);
+        }
+
+        start(&health, 40, 1);
+        assert!(is_faulty_at(&health, 55) && !is_faulty_at(&health, 64));
+    }
+}
