@@ -15,7 +15,7 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh
   scripts/sim.sh --mutants
   scripts/scale.sh
-  LOSS_SEEDS=0..500 AUTOMATION_SEEDS=0..500 CAPACITY_SEEDS=0..500 cargo test-heavy --test losses
+  LOSS_SEEDS=0..500 AUTOMATION_SEEDS=0..500 CAPACITY_SEEDS=0..500 VERDICT_SEEDS=0..500 cargo test-heavy --test losses
   scripts/released-programs.sh
   releases="$(scripts/releases.sh)"
   for release in $releases; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
@@ -54,6 +54,7 @@ if [ $# -eq 0 ]; then
   tests/drills/aging.py "$release/ledger" "$release/ringwork"
   tests/drills/soak.py "$release/examples/shop"
   tests/drills/capacity.py "$release/examples/bank" grow filled estimate refuse aside tight index journal down --ext4
+  tests/drills/half_broken.py "$release/examples/bank" links slow --secured
   tests/drills/deploy_files.py "$release/ringwork"
   tests/drills/production.py "$release/examples/bank"
 fi

@@ -6,6 +6,7 @@ import itertools
 import os
 import subprocess
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from nodes import Failure, Node, Testbed
 
@@ -32,7 +33,7 @@ class Network:
             ip(f"link add {bridge} up type bridge")
         ip("addr add 10.219.1.254/24 dev clients")
 
-    def add(self, settings: Sequence[str] = ()) -> Node:
+    def add(self, settings: Sequence[str] = (), certificates: Path | None = None) -> Node:
         """A further node in a namespace of its own. It is not started yet."""
         number = next(self.numbers)
         name, namespace = f"n{number}", f"drill{os.getpid()}-{number}"
@@ -46,7 +47,8 @@ class Network:
             ip(f"link set {link}-{name} master {bridge} up")
             ip(f"-n {namespace} addr add {host}/24 dev {link}")
             ip(f"-n {namespace} link set {link} up")
-        return Node(self.testbed, name, settings, addresses=(f"{http}:8098", f"{cluster}:8099"), namespace=namespace)
+        addresses = (f"{http}:8098", f"{cluster}:8099")
+        return Node(self.testbed, name, settings, addresses=addresses, namespace=namespace, certificates=certificates)
 
 
 @contextlib.contextmanager
@@ -70,3 +72,16 @@ def separated(some: Sequence[Node], others: Sequence[Node]) -> Iterator[None]:
     yield
     for namespace, entry in entries:
         ip(f"-n {namespace} neigh del {entry}")
+
+
+@contextlib.contextmanager
+def throttled(node: Node, kilobits_per_second: int) -> Iterator[None]:
+    """Limits both directions of a node's link to the others. Needs `tc`."""
+    ends = [([], f"cluster-{node.name}"), (["-n", node.namespace], "cluster")]
+    limit = ["tbf", "rate", f"{kilobits_per_second}kbit", "burst", "4kb", "latency", "400ms"]
+
+    for namespace, link in ends:
+        subprocess.run(["tc", *namespace, "qdisc", "add", "dev", link, "root", *limit], check=True, timeout=60)
+    yield
+    for namespace, link in ends:
+        subprocess.run(["tc", *namespace, "qdisc", "del", "dev", link, "root"], check=True, timeout=60)

@@ -37,9 +37,13 @@ const TWO_CLUSTERS: &str = "there are two clusters";
 const GIVEN_UP: &str = "copies were given up";
 
 fn modules(node: NodeBuilder) -> NodeBuilder {
+    automated(client::modules(node))
+}
+
+pub(crate) fn automated(node: NodeBuilder) -> NodeBuilder {
     let options =
         AutomationOptions { expected_nodes: EXPECTED_NODES.into(), remove_after: Some(REMOVE_AFTER) };
-    client::modules(node).automatic(options)
+    node.automatic(options)
 }
 
 /// Starts and stops machines, as Kubernetes would.
@@ -185,7 +189,7 @@ impl Orchestrator {
         self.history.until(set).await;
     }
 
-    async fn grow_to(&self, count: usize) {
+    pub(crate) async fn grow_to(&self, count: usize) {
         while self.running().len() < count {
             self.start((0..MACHINES).find(|machine| !self.running.borrow().contains(machine)).unwrap());
             self.history.pause_up_to([10, 15_000][self.history.below(2)]).await;
@@ -410,6 +414,15 @@ fn run(seed: u64) -> Result<(), String> {
 
 /// Forms a cluster, and plays a script under load.
 pub(crate) fn run_with(seed: u64, play: impl AsyncFnOnce(&Orchestrator) + UnwindSafe) -> Result<(), String> {
+    run_program(seed, modules, play)
+}
+
+/// The same with other modules.
+pub(crate) fn run_program(
+    seed: u64,
+    modules: fn(NodeBuilder) -> NodeBuilder,
+    play: impl AsyncFnOnce(&Orchestrator) + UnwindSafe,
+) -> Result<(), String> {
     crate::first_violation(|| {
         Fleet::run(seed, MACHINES, RING_SIZE, modules, async |fleet| {
             fleet.share_seeds(EXPECTED_NODES);

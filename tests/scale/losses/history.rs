@@ -91,7 +91,7 @@ impl History {
         format!("n{node} does not serve: {:?}", self.fleet.ending(node))
     }
 
-    async fn operate<T: 'static, E: ToString + 'static>(
+    pub(crate) async fn operate<T: 'static, E: ToString + 'static>(
         &self,
         node: u16,
         command: impl AsyncFnOnce(&NodeCore) -> Result<T, E> + 'static,
@@ -118,7 +118,7 @@ impl History {
         }
     }
 
-    async fn at<T: 'static>(
+    pub(crate) async fn at<T: 'static>(
         &self,
         node: u16,
         work: impl AsyncFnOnce(Client) -> crate::client::Outcome<T> + 'static,

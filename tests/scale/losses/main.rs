@@ -12,6 +12,7 @@ mod client;
 mod episodes;
 mod history;
 mod retention;
+mod verdicts;
 
 use history::History;
 use ringwork_core::mutant::{Mutant, plant};
