@@ -8,6 +8,7 @@ use super::tunnel::Relay;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::features::FEATURE_TUNNELS;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::wire::handshake::RefusalReason;
 use ringwork_platform::locks::locked;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,8 +26,12 @@ pub struct RouteFault {
 impl RouteFault {
     pub(super) fn of(error: &DialError) -> Option<Self> {
         let answers = matches!(error, DialError::LargeMessagesLost { .. });
-        (answers || matches!(error, DialError::Unresolved { .. }))
-            .then(|| Self { answers, why: error.to_string() })
+        let may_be_running = match error {
+            DialError::Unresolved { .. } | DialError::Insecure { .. } => true,
+            DialError::Refused { refused, .. } => refused.reason == RefusalReason::Certificate,
+            _ => answers,
+        };
+        may_be_running.then(|| Self { answers, why: error.to_string() })
     }
 }
 

@@ -46,6 +46,7 @@ fn doctor_names_the_direction_in_which_large_messages_are_lost() {
     });
     let ask = |step: &str| cluster.ask(0, "POST", &format!("/admin/cluster/{step}"), "");
     wait_until("n3 is admitted", || ask("plan").status == 200 && ask("commit").status == 200);
+    cluster.wait_settled();
 
     let safety = || cluster.ask(0, "GET", "/admin/safety", "").json();
     wait_until("a node may stop", || safety()["safe"] == true);

@@ -63,6 +63,49 @@ fn a_rollout_stops_at_an_actor_that_panics_when_it_starts() {
 }
 
 #[test]
+fn a_node_whose_actors_panic_is_not_admitted() {
+    let mut cluster = cluster_of("two_modules");
+    let program = crate::modules::example("two_modules");
+    let joiner = cluster.add_with(|launch| {
+        launch.by(&program).set(&crate::modules::SETTINGS).variable("LISTS_ARE_BROKEN", "1")
+    });
+    cluster.wait_seen(joiner, "up");
+
+    wait_until("the plan objects", || {
+        attempt(cluster.node(0), "cluster plan").is_ok_and(|plan| plan.contains("the module lists fails"))
+    });
+    refused(cluster.node(0), "cluster commit", "n4 cannot join");
+    assert!(!passes_probe(&cluster, joiner));
+}
+
+#[test]
+fn a_module_that_was_dropped_is_fetched_again_before_it_counts() {
+    let mut cluster = Cluster::start(3, &[SETTINGS[0], "repair.items_per_second=100"]);
+    let paths = Vec::from_iter((0..120).map(|key| format!("/buckets/b/keys/{key}")));
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "PUT", &format!("{path}?w=3"), "1").status, 204));
+    run(cluster.node(0), "wait safe");
+
+    let with_module = cluster.launches.clone();
+    let without = |launch: &Launch| {
+        launch.clone().set(&["kv.enabled=false", "search.enabled=false"]).flag("--drop-module=kv")
+    };
+    for (number, launch) in [(0, without(&with_module[0])), (1, without(&with_module[1]))] {
+        cluster.stop(number);
+        cluster.launches[number] = launch;
+        cluster.start_again(number);
+    }
+    for number in [1, 0] {
+        cluster.stop(number);
+        cluster.launches[number] = with_module[number].clone();
+        cluster.start_again(number);
+    }
+
+    run(cluster.node(0), "wait safe");
+    cluster.stop(2);
+    paths.iter().for_each(|path| assert_eq!(cluster.ask(0, "GET", path, "").status, 200));
+}
+
+#[test]
 fn a_rolling_restart_by_the_probe_keeps_what_is_in_memory() {
     let mut cluster = cluster_of("memory_chat");
     let paths = Vec::from_iter((0..100).map(|user| format!("/log/u{user}")));

@@ -433,7 +433,12 @@ impl Findings {
     fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
         let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
         if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
-            let found = format!("a certificate of {name} has {} left", counted(days as usize, "day", "days"));
+            let found = match report.certificate_expires_s.is_some_and(|at_s| at_s <= now_ms / 1000) {
+                true => format!("a certificate of {name} has expired"),
+                false => {
+                    format!("a certificate of {name} has {} left", counted(days as usize, "day", "days"))
+                }
+            };
             self.add("certificates", days < EXPIRY_DAYS[1], found, "renew it; see 'ringwork cert --help'");
         }
         let is_local =

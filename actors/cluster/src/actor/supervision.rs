@@ -3,7 +3,7 @@
 
 use super::dispatcher::{Dispatcher, REPLY_WITHIN};
 use super::{ActorModule, Hosted, OfActor, VnodeHandle};
-use crate::context::actor_health::ActorRun;
+use crate::context::actor_health::{ActorRun, End};
 use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
 use crate::request::Service;
 use actix::{AsyncContext, Context};
@@ -279,13 +279,12 @@ async fn live<A: ActorModule>(
     };
 
     let (node, is_dismissed) = (dispatcher.node(), inbox.is_dismissed.load(Ordering::Relaxed));
-    let failure = Some(&*why).filter(|_| !is_dismissed && !dispatcher.has_open_calls());
-    node.modules.actors.note_end(
-        (A::SERVICE, inbox.place.partition),
-        &inbox.run,
-        failure,
-        node.clock.moment(),
-    );
+    let end = match () {
+        () if is_dismissed => End::Dismissed,
+        () if dispatcher.has_open_calls() => End::InCall,
+        () => End::ByItself(&why),
+    };
+    node.modules.actors.note_end((A::SERVICE, inbox.place.partition), &inbox.run, end, node.clock.moment());
 
     dispatcher.close(&why).into_iter().for_each(refuse);
     if !is_dismissed {

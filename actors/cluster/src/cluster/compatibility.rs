@@ -6,6 +6,7 @@ use crate::cluster::plan_status::admitted;
 use crate::context::cluster_record::{Program, Record};
 use crate::context::node_core::NodeCore;
 use crate::context::reachability;
+use crate::context::troubles::Effect;
 use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Plan, Status};
@@ -104,9 +105,11 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
     for joiner in admitted(state, plan) {
         let of_setup =
             conditions.get(&joiner).and_then(|it| objection(&record, it.configured_copies, &it.program));
+        let mut troubles = conditions.get(&joiner).into_iter().flat_map(|it| it.troubles.iter().flatten());
+        let of_modules = troubles.find(|it| it.effect == Effect::Failing).map(|it| it.text.clone());
         let name = state.name_of(joiner);
         objections.extend(
-            of_setup.or_else(|| objection_to_release(node, &record, joiner)).map(|why| {
+            of_setup.or(of_modules).or_else(|| objection_to_release(node, &record, joiner)).map(|why| {
                 format!("{name} cannot join: {why}. '{PROGRAM} cluster leave {name}' leaves it out")
             }),
         );

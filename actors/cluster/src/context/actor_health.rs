@@ -25,6 +25,17 @@ pub(crate) struct ActorRun {
     pub(crate) begun_at: OnceLock<Moment>,
 }
 
+/// How a run has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum End<'a> {
+    /// Its vnode has let go of it.
+    Dismissed,
+    /// It has failed while it was handling a message.
+    InCall,
+    /// It has failed for this reason without one.
+    ByItself(&'a str),
+}
+
 #[derive(Default)]
 struct Actor {
     /// `None` between two runs.
@@ -32,6 +43,8 @@ struct Actor {
     /// The number of messages that it had taken, and since when others have waited behind these.
     stall: Option<(u64, Moment)>,
     failure: Option<Failure>,
+    /// A message has ended a run. That is no fault of the start, and its sender may go on for long.
+    has_met_bad_message: bool,
 }
 
 struct Failure {
@@ -82,12 +95,11 @@ impl ActorHealth {
         (actor.run, actor.stall) = (Some(run), None);
     }
 
-    /// `failure` says why the actor has ended, unless it was dismissed, or a message may have been the cause.
     pub(crate) fn note_end(
         &self,
         (module, partition): (&'static str, Partition),
         run: &Arc<ActorRun>,
-        failure: Option<&str>,
+        end: End<'_>,
         now: Moment,
     ) {
         let mut all = locked(&self.0);
@@ -99,7 +111,10 @@ impl ActorHealth {
 
         let run_for = actor.age(now);
         (actor.run, actor.stall) = (None, None);
-        if let Some(why) = failure.filter(|_| run_for < SHORT_RUN) {
+        actor.has_met_bad_message |= end == End::InCall;
+        if let End::ByItself(why) = end
+            && run_for < SHORT_RUN
+        {
             actor.failure =
                 Some(Failure { why: why.to_owned(), run_for, is_repeated: actor.failure.is_some() });
         }
@@ -112,7 +127,8 @@ impl ActorHealth {
 
     /// A module whose actor is on probation in one of these partitions.
     pub(crate) fn starting(&self, held: &[Partition], now: Moment) -> Option<&'static str> {
-        let is_starting = |actor: Option<&Actor>| actor.is_none_or(|actor| actor.age(now) < PROBATION);
+        let is_starting =
+            |actor: Option<&Actor>| actor.is_none_or(|it| it.age(now) < PROBATION && !it.has_met_bad_message);
         let all = locked(&self.0);
         let mut modules = all.iter().filter(|(_, actors)| held.iter().any(|it| is_starting(actors.get(it))));
         modules.next().map(|(module, _)| *module)
@@ -161,7 +177,7 @@ mod tests {
         let health = ActorHealth::default();
         for (begin, is_loop) in [(0, false), (20, true)] {
             let run = start(&health, begin, 1);
-            health.note_end(("lists", HELD[0]), &run, Some("a panic"), AT(begin + 10));
+            health.note_end(("lists", HELD[0]), &run, End::ByItself("a panic"), AT(begin + 10));
             assert_eq!(is_faulty_at(&health, begin + 10), is_loop);
         }
 

@@ -3,6 +3,7 @@
 
 use crate::context::node_core::NodeCore;
 use crate::context::stability::admitted;
+use ringwork_core::cluster::membership::Status;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::mutant::{Mutant, planted};
@@ -17,6 +18,8 @@ use std::time::Duration;
 
 /// What ends sooner is part of a restart or a reconnect. It is longer than a handshake may take.
 const LASTING_AFTER: Duration = Duration::from_secs(4);
+/// Within this time an actor on trial has either started, or shown a fault.
+const TRIAL_WITHIN: Duration = Duration::from_secs(15);
 
 /// One thing that is wrong at a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -127,7 +130,7 @@ fn others_up(node: &NodeCore) -> Vec<NodeId> {
     admitted(view.state()).filter(|member| *member != node.id && is_up(member)).collect()
 }
 
-/// Why members that are seen as down may be running all the same, each with whether it answers.
+/// Why members that are seen as down may be running all the same, each with whether it answers greetings.
 pub(crate) fn route_faults(node: &NodeCore) -> Vec<(NodeId, bool, String)> {
     let (view, Some(network)) = (node.ring.load(), node.network()) else { return Vec::new() };
     let down = admitted(view.state()).filter(|member| view.availability(*member) == Availability::Down);
@@ -202,7 +205,11 @@ pub fn of(node: &NodeCore) -> Vec<Trouble> {
         |part, effect, text: Option<String>| troubles.extend(text.map(|text| Trouble { part, effect, text }));
 
     add(Part::Node, Effect::NotServing, why_not_serving(node).map(|why| format!("it is {why}")));
-    add(Part::Modules, Effect::Failing, failing_module(node));
+    match failing_module(node) {
+        Some(text) => add(Part::Modules, Effect::Failing, Some(text)),
+        None => add(Part::Modules, Effect::KeysRefused, resting_vnodes(node)),
+    }
+    add(Part::Node, Effect::Impaired, lack_of_comparisons(node));
     add(Part::Network, Effect::Impaired, lack_of_connections(node));
     let is_full = node.store.space().is_some_and(|space| space.is_full());
     add(Part::Disk, Effect::Impaired, is_full.then(|| "its disk takes no writes".to_owned()));
@@ -222,12 +229,34 @@ fn failing_module(node: &NodeCore) -> Option<String> {
         return None;
     }
 
-    let held = Vec::from_iter(node.ring.load().state().held_by(node.id));
-    if let Some(fault) = node.modules.actors.fault(&held, node.clock.moment()) {
-        return Some(fault);
-    }
+    let of_vnodes = || {
+        node.resting
+            .failed_start()
+            .map(|(module, why)| format!("the module {module} cannot be started: {why}"))
+    };
+    node.modules.actors.fault(&partitions_with_actors(node), node.clock.moment()).or_else(of_vnodes)
+}
+
+/// The cause may be one bad request that a client repeats, so this must not stop the rollout of a correction.
+fn resting_vnodes(node: &NodeCore) -> Option<String> {
     let (module, ..) = *node.resting.all().first()?;
-    Some(format!("vnodes of the module {module} have failed, and wait for their restart"))
+    Some(format!("vnodes of the module {module} have panicked, and wait for their restart"))
+}
+
+/// A joining node runs the actors of one partition on trial, so that a program that does not work is given no data.
+pub(crate) fn trial_partition(node: &NodeCore) -> Option<Partition> {
+    let is_joining = node.ring.load().state().status(node.id) == Some(Status::Joining);
+    (is_joining && !node.completeness.has_caught_up.load(Ordering::Relaxed)).then_some(Partition(0))
+}
+
+fn partitions_with_actors(node: &NodeCore) -> Vec<Partition> {
+    node.ring.load().state().held_by(node.id).chain(trial_partition(node)).collect()
+}
+
+/// Without anti-entropy such replicas count as complete, because they would never be compared.
+fn lack_of_comparisons(node: &NodeCore) -> Option<String> {
+    let is_stuck = !node.unverified.partitions().is_empty() && !node.repair.settings().compares();
+    is_stuck.then(|| "replicas may lack data, and are not compared: set repair.exchanges above 0".to_owned())
 }
 
 fn lack_of_connections(node: &NodeCore) -> Option<String> {
@@ -271,7 +300,9 @@ fn starting_actors(node: &NodeCore) -> Option<String> {
     if node.completeness.has_caught_up.load(Ordering::Relaxed) || planted(Mutant::HideFailingActors) {
         return None;
     }
-    let held = Vec::from_iter(node.ring.load().state().held_by(node.id));
+    // A joining node whose trial does not begin must not wait for it for ever.
+    let is_overdue = trial_partition(node).is_some() && node.clock.moment() > TRIAL_WITHIN;
+    let held = if is_overdue { Vec::new() } else { partitions_with_actors(node) };
     node.modules
         .actors
         .starting(&held, node.clock.moment())

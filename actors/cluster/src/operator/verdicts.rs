@@ -156,7 +156,7 @@ impl Facts {
 
         let advice = match fault {
             Some((_, (_, true, _))) => "it runs, so do not replace it; repair the network",
-            Some(_) => "start it if it does not run, and check the DNS",
+            Some(_) => "it may be running, so correct that before you replace it",
             None if is_admitted => {
                 "start it; if it is lost for good, see 'ringwork cluster force-replace --help'"
             }
@@ -241,8 +241,8 @@ impl Facts {
         let degraded =
             self.ranges_without_quorum(self.copies.readable(), |replica| incomplete.contains(&replica));
 
-        let advice = "they wait for hints, a rebuild or room on a disk; 'ringwork handoff status' at the other members \
-                      shows what holds hints up";
+        let advice = "they wait for hints, a rebuild, comparisons or room on a disk; see 'ringwork handoff status' at \
+                      the other members, and 'ringwork repair status'";
         if degraded == 0 {
             let text = format!("replicas at {} may still lack writes", self.state.name_of(*first));
             return Some(Finding::warning(DATA, text, advice));
@@ -420,7 +420,8 @@ fn check_and_advice(trouble: &Trouble) -> (&'static str, &'static str) {
     match (trouble.part, trouble.effect) {
         (Part::Entities, Effect::WithoutSpare) => (ENTITIES, ""),
         (_, Effect::CatchingUp | Effect::WithoutSpare) => (MEMBERS, ""),
-        (Part::Node, _) => (MEMBERS, "send no requests to it; its log has more"),
+        (Part::Node, Effect::NotServing) => (MEMBERS, "send no requests to it; its log has more"),
+        (Part::Node, _) => (MEMBERS, "see docs/settings.md, and its log"),
         (Part::Modules, _) => {
             (MEMBERS, "its log has the details; if a deploy has caused it, roll this node back")
         }

@@ -6,6 +6,7 @@
 mod handoff;
 
 use crate::context::node_core::NodeCore;
+use crate::context::troubles;
 use crate::partition::messages::{Request, VnodeAnswer};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::service_core::ServiceCore;
@@ -25,6 +26,7 @@ use ringwork_platform::post::{Postbox, Posted};
 use ringwork_platform::time::Moment;
 use ringwork_store::incarnation::{Incarnation, incarnation_key, random_replica_id};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -37,6 +39,8 @@ const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Pause between two starts when all vnodes are started without requests, so that requests are served in between.
 const EARLY_START_PAUSE: Duration = Duration::from_millis(5);
+/// How often a node that has not caught up yet looks whether it has to try an actor without holding its partition.
+const TRIAL_START_PAUSE: Duration = Duration::from_millis(250);
 /// After this time without a panic, the next panic counts as the first.
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
@@ -309,6 +313,7 @@ impl<V: Vnode> VnodeMaster<V> {
             reason,
             "a vnode could not be started"
         );
+        self.service.node.resting.note_failed_start(V::SERVICE, partition, reason.clone());
         self.tell_runners(partition, false);
         if let Some(VnodeState::Starting { waiting }) = self.rest(partition, reason.clone(), ctx) {
             for request in waiting {
@@ -579,7 +584,7 @@ impl<V: Vnode> Actor for VnodeMaster<V> {
         self.service.start_late_copies();
 
         let (Some(me), true) = (self.me.clone(), V::starts_early(&self.service.config)) else { return };
-        let node = self.service.node.clone();
+        let (node, has_actors) = (self.service.node.clone(), self.service.actors.is_some());
         let one_by_one = async move {
             while !node.spawner.complete() && !node.is_stopping() {
                 tokio::time::sleep(EARLY_START_PAUSE).await;
@@ -588,6 +593,16 @@ impl<V: Vnode> Actor for VnodeMaster<V> {
             for partition in owned {
                 me.post_control(MasterMessage::Ensure(partition));
                 tokio::time::sleep(EARLY_START_PAUSE).await;
+            }
+
+            while has_actors
+                && !node.completeness.has_caught_up.load(Ordering::Relaxed)
+                && !node.is_stopping()
+            {
+                if let Some(partition) = troubles::trial_partition(&node) {
+                    me.post_control(MasterMessage::Ensure(partition));
+                }
+                tokio::time::sleep(TRIAL_START_PAUSE).await;
             }
         };
         ctx.spawn(one_by_one.into_actor(self));

@@ -3,6 +3,7 @@
 //! not know what calls contain; [`crate::actor`] does.
 
 use super::{Complete, Continue, HeldMessage, RunningVnode, VnodeActor};
+use crate::context::troubles;
 use crate::partition::messages::{Asked, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
@@ -253,14 +254,18 @@ impl<V: Vnode> RunningVnode<V> {
     }
 
     pub(super) fn notice_if_held(&mut self) {
-        if self.actor_link.is_some() && self.is_held() {
+        if self.actor_link.is_some() && self.needs_actor() {
             self.notice(Notice::Held);
         }
     }
 
+    fn needs_actor(&self) -> bool {
+        self.is_held() || troubles::trial_partition(&self.service.node) == Some(self.partition)
+    }
+
     /// An empty partition changes hands without a transfer.
     pub(super) fn notice_if_gone(&mut self) {
-        let is_idle = self.actor_link.is_some() && self.awaited() == 0 && !self.is_held();
+        let is_idle = self.actor_link.is_some() && self.awaited() == 0 && !self.needs_actor();
         if is_idle && self.turn(|vnode, _| vnode.is_empty()).is_ok_and(|ended| ended.value) {
             self.notice(Notice::Gone);
         }

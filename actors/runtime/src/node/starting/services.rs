@@ -11,12 +11,16 @@ use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::context::run_time_settings::{self};
 use ringwork_cluster::context::stability::TombstonesKept;
 use ringwork_cluster::partition::hosted::Services;
+use ringwork_core::module::store::{KeyspaceId, Write};
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_platform::spawner::spawn;
 use ringwork_store::start_error::StartError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The key in the node's keyspace with the names of the services of the last run, one in each line.
+const LAST_SERVICES_KEY: &[u8] = b"services";
 
 pub(super) fn check_service_names(services: &[ServiceStart]) -> Result<(), StartError> {
     let mut names = BTreeSet::new();
@@ -85,12 +89,34 @@ pub(super) struct RunningServices {
     pub(super) repairing: Vec<Box<dyn FnOnce() + Send>>,
 }
 
-/// Whether this node lacked a service in its last run. The other members have kept no hints for it then.
-fn is_new_here(core: &NodeCore, service: &str) -> bool {
-    let view = core.ring.load();
-    let reports = view.state().reports();
-    let has_lacked = reports.get(&core.id).is_some_and(|own| !own.services.contains(service));
-    has_lacked && core.checked_services.get().is_some_and(|checked| !checked.contains(service))
+/// The other members keep no hints for a service that this node lacks, and `--drop-module` deletes its data. So the
+/// replicas of a service that the last run lacked count only after they have been compared.
+fn doubt_new_services(core: &NodeCore, services: &[ServiceStart]) -> Result<(), StartError> {
+    let own = core.store.open(&KeyspaceId::Node)?;
+    let last = own.tree.get(LAST_SERVICES_KEY)?;
+    let present = Vec::from_iter(services.iter().map(|service| service.name)).join("\n");
+    if last.as_deref() == Some(present.as_bytes()) {
+        return Ok(());
+    }
+
+    // Releases up to 0.3.0 have not stored the names, but have been sent hints.
+    let has_lacked = |name: &str| {
+        last.as_ref().is_some_and(|last| !last.split(|it| *it == b'\n').any(|it| it == name.as_bytes()))
+    };
+    // Without comparisons, the rollout that adds a module must not wait for them.
+    let may_have_data = |name: &str| {
+        core.repair.settings().compares() || core.record().current().program.modules.contains(name)
+    };
+    for service in
+        services.iter().filter(|it| !it.is_in_memory && has_lacked(it.name) && may_have_data(it.name))
+    {
+        core.note_all_missed(service.name);
+    }
+
+    // Commits keep their order, so the flag of these replicas is stored first.
+    let write = Write { tree: own.slot, key: LAST_SERVICES_KEY.into(), value: Some(present.into()) };
+    core.storage.submit(vec![write], true, |_| {});
+    Ok(())
 }
 
 pub(super) async fn start_services(
@@ -104,9 +130,7 @@ pub(super) async fn start_services(
         }
         core.unverified.expect(name);
     }
-    for ServiceStart { name, .. } in services.iter().filter(|service| is_new_here(core, service.name)) {
-        core.note_all_missed(name);
-    }
+    doubt_new_services(core, &services)?;
     mark_hinted(core)?;
     let mut hosted = Vec::new();
     let mut handles = BTreeMap::new();
