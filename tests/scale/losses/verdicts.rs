@@ -8,6 +8,7 @@ mod oracle;
 mod release;
 
 use crate::automation::{Orchestrator, run_program};
+use crate::client::Kind;
 use oracle::Oracle;
 use release::{ARCHIVE, CACHE, Defect, LEDGER, RELEASE, Release};
 use ringwork_cluster::context::automation::{AUTOMATIC, EXCLUDED, NOBODY};
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 const EPISODES: u64 = 11;
 /// How long a rollout waits for a node before it gives up.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(40);
+const BEYOND_LATE_COPIES: Duration = Duration::from_secs(25);
 const DISK_BYTES: u64 = 64 << 20;
 const RESERVE_BYTES: u64 = 64 << 10;
 
@@ -82,11 +84,27 @@ impl Story<'_> {
 
         // It may come to serve alone, and then has writes that the others cannot read yet.
         self.cluster.history.avoid(&[node]).await;
-        for other in others {
-            self.cluster.fleet().network().narrow(node as u8, other as u8);
-            self.cluster.fleet().network().narrow(other as u8, node as u8);
+        let network = self.cluster.fleet().network();
+        for other in &others {
+            network.narrow(node as u8, *other as u8);
+            network.narrow(*other as u8, node as u8);
         }
         self.test_at_random_moments().await;
+
+        // The others have given up their copies for it, and have no hints, because it was never down.
+        sleep(BEYOND_LATE_COPIES).await;
+        if self.one_in(2) {
+            self.cluster.stop_supervising(node);
+            self.cluster.fleet().stop(node).await;
+            self.cluster.start(node);
+        }
+        self.note("the MTU is corrected");
+        network.mend_all();
+        for at in others.iter().cycle().take(100) {
+            // A list may fail, but it must not lack a key.
+            let _ = self.cluster.history.list(*at, Kind::Kv).await;
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     async fn silent_name_server(&self) {

@@ -19,8 +19,11 @@ pub struct CompletenessState {
     pub epoch: AtomicU64,
     /// How often a member came back in a new life. What it took in as hints for this node is then unknown.
     pub returns: AtomicU64,
-    /// How often a member was found silent or restarted, this node included. It may have lost copies of writes.
+    /// How often a member was found silent, has restarted, or has been without a connection for a while. This node's
+    /// own start counts, too. Copies of writes may have been lost each time.
     pub failures: AtomicU64,
+    /// A member that is up has been without a connection for a while, so its copies do not arrive here.
+    pub misses_copies: AtomicBool,
     /// Other nodes have been told, or are being told, that this node stops. From then on no replica here is complete.
     pub leaving: AtomicBool,
     /// Partitions of this node for which other members may have hints, as last published by the ring manager.

@@ -109,7 +109,14 @@ pub(crate) fn watch(node: &NodeCore) {
     let (watch, now) = (&node.modules.troubles, node.clock.moment());
     let members = unconnected_now(node);
     let mut unconnected = locked(&watch.unconnected);
+    let is_lasting = |since: &Moment| now >= *since + LASTING_AFTER;
+
+    // A member leaves no hints for a node that it sees as up, so only a comparison finds what this one has missed.
+    if unconnected.iter().any(|(member, since)| is_lasting(since) && !members.contains(member)) {
+        node.completeness.failures.fetch_add(1, Ordering::SeqCst);
+    }
     *unconnected = members.into_iter().map(|it| (it, unconnected.get(&it).copied().unwrap_or(now))).collect();
+    node.completeness.misses_copies.store(unconnected.values().any(is_lasting), Ordering::SeqCst);
     drop(unconnected);
 
     let is_incomplete = !node.ring.load().incomplete().is_empty();

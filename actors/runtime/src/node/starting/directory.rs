@@ -347,8 +347,6 @@ pub(super) struct NewRun {
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) generations: Arc<Generations>,
     pub(super) unverified: Unverified,
-    /// The last run was in a cluster, and did not stop in order.
-    pub(super) has_failed: bool,
     pub(super) is_torn: bool,
     pub(super) is_copy: bool,
     /// The store may be older than what other clusters have seen of it, or it has had damage.
@@ -486,7 +484,6 @@ impl DataDirectory {
             telemetry,
             generations,
             unverified,
-            has_failed,
             is_torn,
             is_copy: copied && is_shared,
             may_be_old: self.born && mixed,

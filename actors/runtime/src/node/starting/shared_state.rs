@@ -85,7 +85,8 @@ pub(super) fn build_core(
         checked_services: Default::default(),
         // Any partition may have hints elsewhere, until all members have answered.
         completeness: CompletenessState {
-            failures: AtomicU64::new(new_run.has_failed.into()),
+            // Even a run that has stopped in order may have missed copies, and not been compared since.
+            failures: AtomicU64::new((state.members().count() > 1).into()),
             maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
             ..Default::default()
         },
