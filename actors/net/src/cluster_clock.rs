@@ -14,7 +14,7 @@ use ringwork_core::wire::codec;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::{Clock, HybridClock, Moment, TimeSource};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -24,6 +24,9 @@ const ASKED_EVERY_MS: u64 = 10_000;
 const ASKED_AGAIN_MS: u64 = 500;
 /// Time limit for an answer. A later one would be too inaccurate.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// For this long after a check, a clock that agrees with the members is used as it is. That is a few polls.
+const CHECKED_FOR_MS: u64 = CLOCK_DIFFERENCE_MS_MAX / 2;
+const UNCHECKED: u64 = u64::MAX;
 const NO_LEAST: i64 = i64::MIN;
 const NO_MOST: i64 = i64::MAX;
 
@@ -61,6 +64,8 @@ pub struct ClusterClock {
     machine: Clock,
     least_ms: AtomicI64,
     most_ms: AtomicI64,
+    /// The machine's time when it last needed no correction. It spares most readings that of the monotonic clock.
+    checked_ms: AtomicU64,
     heard: Mutex<PeerClocks>,
 }
 
@@ -70,16 +75,14 @@ impl TimeSource for ClusterClock {
     }
 
     fn wall_ms_and_micros(&self) -> (u64, u16) {
-        let (least, most) = (self.least_ms.load(Ordering::Relaxed), self.most_ms.load(Ordering::Relaxed));
         let (wall_ms, micros) = self.machine.wall_ms_and_micros();
-        if (least, most) == (NO_LEAST, NO_MOST) || planted(Mutant::TrustOwnClock) {
+        let since_check_ms = wall_ms.checked_sub(self.checked_ms.load(Ordering::Relaxed));
+        if since_check_ms.is_some_and(|since_ms| since_ms < CHECKED_FOR_MS) || planted(Mutant::TrustOwnClock)
+        {
             return (wall_ms, micros);
         }
-        let bounds = Bounds {
-            least_ms: Some(least).filter(|least| *least != NO_LEAST),
-            most_ms: Some(most).filter(|most| *most != NO_MOST),
-        };
-        (bounds.correct(wall_ms, moment_ms(&self.machine)), micros)
+
+        (self.bounds().correct(wall_ms, moment_ms(&self.machine)), micros)
     }
 
     fn moment(&self) -> Moment {
@@ -98,8 +101,29 @@ impl ClusterClock {
             machine,
             least_ms: AtomicI64::new(NO_LEAST),
             most_ms: AtomicI64::new(NO_MOST),
+            checked_ms: AtomicU64::new(UNCHECKED),
             heard: Mutex::default(),
         })
+    }
+
+    fn bounds(&self) -> Bounds {
+        Bounds {
+            least_ms: Some(self.least_ms.load(Ordering::Relaxed)).filter(|least| *least != NO_LEAST),
+            most_ms: Some(self.most_ms.load(Ordering::Relaxed)).filter(|most| *most != NO_MOST),
+        }
+    }
+
+    /// Notes whether the machine's clock stays within the bounds for [`CHECKED_FOR_MS`], even if it stands still or
+    /// jumps ahead by that much. The lock keeps the bounds from changing meanwhile.
+    fn check(&self, _locked: &PeerClocks) {
+        let bounds = self.bounds();
+        let wall_ms = self.machine.wall_ms();
+        let now_ms = moment_ms(&self.machine);
+
+        let is_kept = |wall_ms, now_ms| bounds.correct(wall_ms, now_ms) == wall_ms;
+        let is_sound = is_kept(wall_ms, now_ms + CHECKED_FOR_MS)
+            && is_kept(wall_ms.saturating_add(CHECKED_FOR_MS), now_ms);
+        self.checked_ms.store(if is_sound { wall_ms } else { UNCHECKED }, Ordering::Relaxed);
     }
 
     fn heard(&self) -> MutexGuard<'_, PeerClocks> {
@@ -145,6 +169,7 @@ impl ClusterClock {
 
         let least_ms = heard.readings.bounds(heard.others.len()).least_ms;
         self.least_ms.store(least_ms.unwrap_or(floor_ms), Ordering::Relaxed);
+        self.check(&heard);
     }
 
     /// Whether a member has answered, with or without a time.
@@ -168,6 +193,7 @@ impl ClusterClock {
         let due = |asked_ms: Option<u64>, every_ms| asked_ms.is_none_or(|asked| now_ms >= asked + every_ms);
         let others = {
             let mut heard = self.heard();
+            self.check(&heard);
             if due(heard.asked_ms, ASKED_EVERY_MS) {
                 (heard.asked_ms, heard.asked_again_ms) = (Some(now_ms), Some(now_ms));
                 let PeerClocks { readings, others, .. } = &mut *heard;
@@ -224,6 +250,8 @@ impl ClusterClock {
         self.most_ms.store(bounds.most_ms.unwrap_or(NO_MOST), Ordering::Relaxed);
 
         let offset_ms = readings.offset_ms(others.len(), wall_ms, now_ms).unwrap_or(0);
+        self.check(heard);
+
         let corrected = bounds.correct(wall_ms, now_ms) != wall_ms;
         if !heard.is_wrong && (corrected || offset_ms.unsigned_abs() > 2 * CLOCK_DIFFERENCE_MS_MAX) {
             heard.is_wrong = true;
@@ -243,7 +271,6 @@ impl ClusterClock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::AtomicU64;
 
     const HOUR_MS: u64 = 3_600_000;
 
@@ -260,6 +287,22 @@ mod tests {
         fn moment(&self) -> Moment {
             Duration::from_millis(self.moment_ms.load(Ordering::SeqCst))
         }
+    }
+
+    #[test]
+    fn a_checked_clock_is_corrected_at_once_when_it_jumps_or_the_bounds_change() {
+        let machine = Arc::new(Machine::default());
+        machine.wall_ms.store(10 * HOUR_MS, Ordering::SeqCst);
+        let clock = ClusterClock::over(Clock::of(machine.clone()));
+        clock.set_floor(10 * HOUR_MS);
+        assert_eq!(clock.checked_ms.load(Ordering::SeqCst), 10 * HOUR_MS);
+
+        machine.wall_ms.store(9 * HOUR_MS, Ordering::SeqCst);
+        assert_eq!(clock.wall_ms(), 10 * HOUR_MS);
+
+        machine.wall_ms.store(10 * HOUR_MS, Ordering::SeqCst);
+        clock.set_floor(11 * HOUR_MS);
+        assert_eq!(clock.wall_ms(), 11 * HOUR_MS);
     }
 
     #[test]
