@@ -233,6 +233,15 @@ impl KvStore {
     /// Wraps the module's typed service handle.
     pub fn new(calls: Service<Kv>) -> Self {
         calls.core().node.record().report_own_copies(Kv::SERVICE, ringwork_kv::internal::own_n_vals);
+        let service = Arc::downgrade(calls.core());
+        calls.core().node.record().report_strict_keys(Kv::SERVICE, move || {
+            let calls = Service::new(service.upgrade()?);
+            ringwork_kv::internal::needing_all_replicas(
+                &calls.core().node.metadata.current(),
+                calls.quorum_defaults(),
+            )
+        });
+
         Self { statistics: Statistics::of(&calls.core().node), calls }
     }
 

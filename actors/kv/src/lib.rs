@@ -25,7 +25,7 @@ pub mod index;
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::directory::copies::own_n_vals;
+    pub use crate::directory::copies::{needing_all_replicas, own_n_vals};
     pub use crate::directory::links::{meaning, objection, replacement, rules_for_siblings};
 }
 pub mod keys;

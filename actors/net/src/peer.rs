@@ -4,7 +4,8 @@
 //! once and not after a pause, and both sides can report why they are not connected. Only this module tells the handler
 //! about opened and ended connections, so these calls are in order. It does not know the content of messages.
 //!
-//! A member that is up and cannot be dialled is reached through a tunnel, until the direct route works again.
+//! A member that is up and cannot be dialled is reached through a tunnel, until the direct route works again. If the
+//! node with the lower id answers knocks and does not connect, the other one does: the connection is *reversed*.
 
 use super::carrier::Carrier;
 use super::error::DialError;
@@ -17,7 +18,7 @@ use super::socket::Socket;
 use super::tunnel::{self, RELAYS_TRIED_MAX, Relay};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use bytes::BytesMut;
-use ringwork_core::internal::features::HELLO_TRIES_LARGE;
+use ringwork_core::internal::features::{HELLO_IS_REVERSED, HELLO_TRIES_LARGE};
 use ringwork_core::internal::scale::FAN_OUT_MAX;
 use ringwork_core::wire::handshake::{FEATURE_RENEWAL, FEATURES, Purpose, RefusalReason, Welcome};
 use ringwork_platform::delayed_warning::DelayedWarning;
@@ -40,6 +41,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(1);
 /// The backoff of the attempts to replace a tunnel by the direct route.
 const FAILBACK_MIN: Duration = Duration::from_secs(1);
 const FAILBACK_MAX: Duration = Duration::from_secs(10);
+/// The time that the node with the lower id has for the direct route and a tunnel, before the other one connects.
+const REVERSED_AFTER: Duration = Duration::from_secs(4);
 
 /// A connection after its handshake.
 pub(super) struct Connection {
@@ -122,6 +125,10 @@ struct Line {
     tunnels_due: usize,
     /// The last connection has broken, perhaps at a large message. The next one has to carry one before it is used.
     is_doubted: bool,
+    /// Since when the other node has been known to run without opening this connection, although it should.
+    awaited_since: Option<Moment>,
+    /// This node has opened the present connection in its place.
+    is_reversed: bool,
 }
 
 /// The actor that opens, replaces and restores the two connections to one other member.
@@ -168,7 +175,20 @@ impl Peer {
 
     /// Whether this side has nothing to do to get a connection.
     fn idle(&self, channel: Channel) -> bool {
-        self.stopping.is_some() || (!self.dials() && channel == Channel::Request)
+        let is_unheard = self.lines[Channel::Control as usize].up.is_none();
+        self.stopping.is_some() || (!self.dials() && channel == Channel::Request && is_unheard)
+    }
+
+    /// Whether the next attempt is a reversed connection.
+    fn reverses(&self, channel: Channel) -> bool {
+        let line = &self.lines[channel as usize];
+        let control = &self.lines[Channel::Control as usize];
+        if line.up.is_some() {
+            return line.is_reversed;
+        }
+
+        let is_overdue = |since| self.inner.context.clock.moment() >= since + REVERSED_AFTER;
+        line.awaited_since.is_some_and(is_overdue) || (control.up.is_some() && control.is_reversed)
     }
 
     fn line(&mut self, channel: Channel) -> &mut Line {
@@ -186,6 +206,13 @@ impl Peer {
             ctx.cancel_future(waiting);
         }
         if !self.inner.spawner.complete() {
+            return self.dial_later(channel, ctx);
+        }
+
+        // The control connection shows that the other node runs, so there is no need to knock.
+        if !self.dials() && channel == Channel::Request && !self.reverses(channel) {
+            let now = self.inner.context.clock.moment();
+            self.line(channel).awaited_since.get_or_insert(now);
             return self.dial_later(channel, ctx);
         }
 
@@ -210,7 +237,7 @@ impl Peer {
 
     /// Replaces a connection, if this side opens it. It is used until the new one works.
     fn renew(&mut self, channel: Channel, relay: Option<Relay>) {
-        let dials = self.dials();
+        let dials = self.dials() || self.reverses(channel);
         let stops = self.stopping.is_some();
         let line = self.line(channel);
         if dials && !stops && line.up.is_some() && line.dialling.is_none() {
@@ -244,6 +271,9 @@ impl Peer {
         }
         if self.line(channel).is_doubted || is_tunnelled || relay.is_some() {
             hello.features |= HELLO_TRIES_LARGE;
+        }
+        if self.reverses(channel) {
+            hello.features |= HELLO_IS_REVERSED | HELLO_TRIES_LARGE;
         }
 
         // Only a tunnel without encryption may be replaced by a connection without it.
@@ -299,6 +329,14 @@ impl Peer {
                     Connection { socket, buffer, name, features, is_renewal, is_tunnelled, place: None };
                 self.install_connection(channel, connection, ctx);
 
+                if !self.dials() && !is_renewal {
+                    tracing::warn!(
+                        peer = self.spec.name,
+                        channel = channel.name(),
+                        "a member cannot connect to this node, so this node has connected; check cluster.advertise \
+                         and the firewall"
+                    );
+                }
                 if let Some(relay) = relay {
                     tracing::warn!(
                         peer = self.spec.name,
@@ -345,11 +383,13 @@ impl Peer {
                 }
 
                 // This refusal is expected if the other node is the one that connects, so it is not logged.
+                let now = self.inner.context.clock.moment();
                 if refused == Some(RefusalReason::Direction) {
+                    self.line(channel).awaited_since.get_or_insert(now);
                     return self.dial_later(channel, ctx);
                 }
 
-                let now = self.inner.context.clock.moment();
+                self.lines[channel as usize].awaited_since = None;
                 *locked(&self.slot.route_fault) = RouteFault::of(&error);
                 // A lasting failure is logged only once.
                 let is_new = self.slot.note(channel, Some(text.clone()));
@@ -401,8 +441,11 @@ impl Peer {
         let clock = context.clock.clone();
         let telemetry = context.telemetry.clone();
         let link = Link::new(sender, serial, connection.features, &context.limits, clock, telemetry);
+        let is_reversed = !self.dials() && connection.place.is_none();
         let line = self.line(channel);
         line.up = Some((serial, context.clock.moment()));
+        line.is_reversed = is_reversed;
+        line.awaited_since = None;
         line.unknown.over();
         line.is_doubted = false;
         line.tunnels_due = 0;
@@ -431,6 +474,10 @@ impl Peer {
         match channel {
             Channel::Control => {
                 spawn(Carrier::new(context, link, socket, buffer, Some((slot, notice)), place));
+                if !self.dials() {
+                    self.line(Channel::Request).awaited_since = None;
+                    self.dial(Channel::Request, ctx);
+                }
             }
             Channel::Request => {
                 let portable = match socket.into_portable() {

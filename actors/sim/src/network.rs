@@ -95,6 +95,8 @@ struct Inner {
     narrow: BTreeSet<(u16, u16)>,
     /// The nodes whose name server does not answer.
     without_names: BTreeSet<u16>,
+    /// The nodes whose firewall drops attempts to connect.
+    firewalled: BTreeSet<u16>,
     without_power: BTreeSet<u16>,
     /// Pairs [from, to]: on connections that `from` dials to `to`, all answers but the first ones are delayed.
     late_answers: BTreeSet<[u16; 2]>,
@@ -278,6 +280,7 @@ impl SimulatedNetwork {
             cut: BTreeMap::new(),
             narrow: BTreeSet::new(),
             without_names: BTreeSet::new(),
+            firewalled: BTreeSet::new(),
             without_power: BTreeSet::new(),
             late_answers: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -339,6 +342,12 @@ impl SimulatedNetwork {
         self.inner().without_names.insert(node.into());
     }
 
+    /// Lets a node take no new connections. It can still open them.
+    #[doc(hidden)]
+    pub fn firewall(&self, node: u8) {
+        self.inner().firewalled.insert(node.into());
+    }
+
     /// Restores the link from `from` to `to`.
     pub fn mend(&self, from: u8, to: u8) {
         let [from, to] = [from, to].map(u16::from);
@@ -362,6 +371,7 @@ impl SimulatedNetwork {
         inner.local.clear();
         inner.narrow.clear();
         inner.without_names.clear();
+        inner.firewalled.clear();
         inner.late_answers.clear();
         inner.weather = LinkQuality::default();
         inner.release(&mended);

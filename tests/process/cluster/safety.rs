@@ -50,6 +50,50 @@ fn a_bucket_with_one_copy_is_not_safe_until_it_has_more() {
 }
 
 #[test]
+fn the_command_warns_of_a_bucket_that_needs_every_replica() {
+    let cluster = Cluster::start(3, &SETTINGS);
+    let warns = || {
+        let output = cluster.node(0).run(&["wait", "safe"]);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).contains("\"strict\" need every")
+    };
+    assert!(!warns());
+
+    run(cluster.node(0), "bucket-type create strict pw=3 --activate");
+    assert!(warns());
+}
+
+#[test]
+fn a_rollout_by_the_probe_stops_at_a_node_that_takes_no_writes() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+    wait_until("all pass the probe", || (0..3).all(|number| passes_probe(&cluster, number)));
+    cluster.stop(2);
+    cluster.launches[2] = cluster.launches[2].clone().set(&["store.free_bytes_min=1000TiB"]);
+    cluster.start_again(2);
+
+    wait_until("the probe names the disk", || {
+        let answer = cluster.ask(2, "GET", "/health/safe", "");
+        assert_eq!(answer.status, 503);
+        answer.body.contains("its disk takes no writes")
+    });
+}
+
+#[test]
+fn hints_that_wait_are_named() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+    run(cluster.node(0), "handoff pause");
+    cluster.stop(2);
+    cluster.wait_seen(2, "down");
+    assert_eq!(cluster.ask(0, "PUT", "/buckets/b/keys/k?w=3", "1").status, 204);
+    cluster.start_again(2);
+
+    wait_until("the command names them", || {
+        attempt(cluster.node(0), "wait settled --timeout 1s")
+            .is_err_and(|why| why.contains("hints for n3 wait"))
+    });
+}
+
+#[test]
 fn a_rollout_stops_at_an_actor_that_panics_when_it_starts() {
     let mut cluster = cluster_of("two_modules");
     cluster.stop(2);

@@ -1,6 +1,6 @@
-//! Green means that it works (P14). Links break one way, between one pair, or for large packets only; name servers fall
-//! silent; rollouts add, drop or break a module; disks fill. At random moments `oracle` tests what the verdicts
-//! predict. That a plan fits is tested by `capacity`.
+//! Green means that it works (P14). Links break one way, between one pair, or for large packets only; a node takes no
+//! connections; name servers fall silent; rollouts add, drop or break a module; disks fill. At random moments `oracle`
+//! tests what the verdicts predict. That a plan fits is tested by `capacity`.
 //!
 //! `VERDICT_SEEDS=1000..1500` chooses other seeds.
 
@@ -16,7 +16,7 @@ use ringwork_core::mutant::{Mutant, plant};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const EPISODES: u64 = 11;
+const EPISODES: u64 = 12;
 /// How long a rollout waits for a node before it gives up.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(40);
 const BEYOND_LATE_COPIES: Duration = Duration::from_secs(25);
@@ -105,6 +105,23 @@ impl Story<'_> {
             let _ = self.cluster.history.list(*at, Kind::Kv).await;
             sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// One node takes no connections, so it has to open all of them, whichever id it has.
+    async fn firewalled_node(&self) {
+        let [node, other] = self.cluster.any(2)[..] else { unreachable!() };
+        self.note(&format!("n{node} takes no connections"));
+        self.cluster.fleet().network().firewall(node as u8);
+
+        // It would serve alone until it is connected, and have writes that the others cannot read yet.
+        self.cluster.history.avoid(&[node]).await;
+        self.restart(node).await;
+        sleep(Duration::from_secs(10)).await;
+        self.oracle.assert_all_is_served(oracle::NOT_ROUTED_ROUND).await;
+
+        let problems = self.oracle.doctor(other).await.unwrap_err();
+        assert!(problems.contains(&format!("cannot connect to n{node}")), "doctor says: {problems}");
+        self.test_at_random_moments().await;
     }
 
     async fn silent_name_server(&self) {
@@ -280,6 +297,7 @@ impl Story<'_> {
                 7 => self.break_module().await,
                 8 => self.grow_and_shrink().await,
                 9 => self.full_disks().await,
+                10 => self.firewalled_node().await,
                 _ => self.roll_back_module(release).await,
             }
 

@@ -382,8 +382,10 @@ async fn run_plan_command(
         if let Some(joiner) = absent.filter(|_| commits) {
             let name = state.name_of(joiner);
             let me = &node.name;
+            let fault = node.network().and_then(|network| network.route_fault(joiner));
+            let remedy = fault.map_or("start it".to_owned(), |fault| format!("{}; correct that", fault.why));
             let detail = format!(
-                "{name} is to join and is down as node {me} sees it. Nothing was done: start it and commit again, or \
+                "{name} is to join and is down as node {me} sees it. Nothing was done: {remedy} and commit again, or \
                  leave it out with '{PROGRAM} cluster leave {name}' and plan again"
             );
             return Err(AdministrationRefusal::new("joiner-is-down", detail));

@@ -164,6 +164,8 @@ pub struct OwnSetup {
 
 /// Finds the numbers of copies that parts of a module, such as buckets, have chosen for themselves.
 type OwnCopies = fn(&Metadata) -> BTreeMap<String, usize>;
+/// Names a part of a module, such as a bucket, whose quorums need every replica.
+type StrictKeys = Box<dyn Fn() -> Option<String> + Send>;
 
 /// The record that is in force on this node.
 pub struct PublishedRecord {
@@ -182,6 +184,7 @@ pub struct PublishedRecord {
     /// The partitions that have fetched their items in a raise: for which number, and under which ownership.
     pub(crate) filled: Mutex<BTreeMap<Partition, (usize, Ownership)>>,
     pub(crate) own_copies: Mutex<BTreeMap<&'static str, OwnCopies>>,
+    strict_keys: Mutex<BTreeMap<&'static str, StrictKeys>>,
 }
 
 impl PublishedRecord {
@@ -196,6 +199,7 @@ impl PublishedRecord {
             lacks_entities: false.into(),
             filled: Mutex::default(),
             own_copies: Mutex::default(),
+            strict_keys: Mutex::default(),
             own,
         };
         published.follow(metadata);
@@ -250,6 +254,19 @@ impl PublishedRecord {
     /// Lets a module say which of its keys have fewer copies than the cluster keeps, and so are lost sooner.
     pub fn report_own_copies(&self, module: &'static str, find: OwnCopies) {
         locked(&self.own_copies).insert(module, find);
+    }
+
+    /// Lets a module name keys that cannot be served while one of their replicas is stopped.
+    pub fn report_strict_keys(
+        &self,
+        module: &'static str,
+        find: impl Fn() -> Option<String> + Send + 'static,
+    ) {
+        locked(&self.strict_keys).insert(module, Box::new(find));
+    }
+
+    pub(crate) fn keys_needing_all_replicas(&self) -> Option<String> {
+        locked(&self.strict_keys).values().find_map(|find| find())
     }
 
     /// Whether any range of any module is lost.

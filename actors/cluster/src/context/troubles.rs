@@ -140,7 +140,8 @@ fn others_up(node: &NodeCore) -> Vec<NodeId> {
 /// Why members that are seen as down may be running all the same, each with whether it answers greetings.
 pub(crate) fn route_faults(node: &NodeCore) -> Vec<(NodeId, bool, String)> {
     let (view, Some(network)) = (node.ring.load(), node.network()) else { return Vec::new() };
-    let down = admitted(view.state()).filter(|member| view.availability(*member) == Availability::Down);
+    let members = view.state().members().map(|(member, _)| member);
+    let down = members.filter(|member| view.availability(*member) == Availability::Down);
     down.filter_map(|member| network.route_fault(member).map(|fault| (member, fault.answers, fault.why)))
         .collect()
 }
@@ -219,7 +220,7 @@ pub fn of(node: &NodeCore) -> Vec<Trouble> {
     add(Part::Node, Effect::Impaired, lack_of_comparisons(node));
     add(Part::Network, Effect::Impaired, lack_of_connections(node));
     let is_full = node.store.space().is_some_and(|space| space.is_full());
-    add(Part::Disk, Effect::Impaired, is_full.then(|| "its disk takes no writes".to_owned()));
+    add(Part::Disk, Effect::Failing, is_full.then(|| "its disk takes no writes".to_owned()));
     add(Part::Node, Effect::CatchingUp, backlog(node));
 
     if let Some(hooks) = node.entity_hooks() {

@@ -111,6 +111,7 @@ fn facts_of(node: &NodeCore, conditions: Conditions) -> Facts {
         record: node.record().current(),
         copies: *node.record().copies(),
         fewest_copies: losses::fewest_copies(node),
+        needing_all_replicas: node.record().keys_needing_all_replicas(),
         absences: absent.map(|member| (member, absence(member))).collect(),
         broken_routes: Vec::new(),
         lost: all_losses(node, &conditions),
@@ -140,7 +141,7 @@ pub(super) fn is_settled(node: &NodeCore, view: &RingView) -> bool {
     with_progress(node, view, |progress| progress.is_settled())
 }
 
-/// What keeps the cluster from being settled, apart from transfers.
+/// What keeps the cluster from being settled, apart from moves of partitions.
 pub fn unsettled_by(node: &NodeCore) -> Option<String> {
     with_progress(node, &node.ring.load(), |progress| progress.unsettled_by())
 }

@@ -87,6 +87,8 @@ pub(super) struct Facts {
     pub(super) copies: Copies,
     /// The lowest number of copies that any keys have, such as those of a bucket.
     pub(super) fewest_copies: usize,
+    /// Names keys whose quorums need every replica, such as a bucket.
+    pub(super) needing_all_replicas: Option<String>,
     /// Each member is in one of these two.
     pub(super) conditions: BTreeMap<NodeId, Condition>,
     pub(super) absences: BTreeMap<NodeId, Absence>,
@@ -160,7 +162,9 @@ impl Facts {
             None if is_admitted => {
                 "start it; if it is lost for good, see 'ringwork cluster force-replace --help'"
             }
-            None => "start it, or drop its join with 'ringwork cluster clear'",
+            None => &format!(
+                "start it, or drop its join with 'ringwork cluster leave {name}', 'plan' and 'commit'"
+            ),
         };
         let why = fault.map(|(at, (.., why))| format!("; for {}, {why}", self.state.name_of(at)));
         Finding::problem(MEMBERS, format!("{name} is down{}", why.unwrap_or_default()), advice)
@@ -268,7 +272,10 @@ impl Facts {
             let is_problem = self.ranges_without_quorum(self.copies.readable(), is_out) > 0;
 
             let cost = if is_problem { ", so some of its keys are refused" } else { "" };
-            let text = format!("{} does not run the module {module} yet{cost}", self.state.name_of(*first));
+            let moves =
+                if self.state.pending().next().is_some() { "; moves to it may wait for that" } else { "" };
+            let name = self.state.name_of(*first);
+            let text = format!("{name} does not run the module {module} yet{cost}{moves}");
             Some(Finding {
                 is_problem,
                 ..Finding::warning(SETTINGS, text, "finish the deploy, or roll it back")
@@ -280,8 +287,15 @@ impl Facts {
             .collect()
     }
 
-    /// A placement in which one node has half of the copies of a key cannot do better, so this is no obstacle.
+    /// These placements and quorums cannot do better, so they are no obstacles.
     pub(super) fn cost_of_stop(&self) -> Option<String> {
+        let of_quorums = self.needing_all_replicas.as_ref().map(|keys| {
+            format!("the quorums of {keys} need every replica, so its requests fail or are degraded while a node is stopped")
+        });
+        of_quorums.into_iter().chain(self.cost_of_placement()).reduce(|one, other| format!("{one}; {other}"))
+    }
+
+    fn cost_of_placement(&self) -> Option<String> {
         let size = self.state.size();
         let has_half = |copies: usize, range: Partition| {
             let holders =
@@ -454,7 +468,7 @@ impl Progress<'_> {
         self.state.is_settled() && is_repaired && !self.has_members_behind && self.unsettled_by().is_none()
     }
 
-    /// What is pending, apart from transfers.
+    /// What is pending, apart from moves of partitions.
     pub(super) fn unsettled_by(&self) -> Option<String> {
         if let Some((module, ranges)) = self.record.lost.first_key_value() {
             return Some(format!("{}; see '{PROGRAM} doctor'", loss_of(module, ranges.len())));
@@ -472,7 +486,14 @@ impl Progress<'_> {
             ));
         }
 
-        self.is_raising_copies
-            .then(|| "the number of copies is being raised, which needs all members".to_owned())
+        if self.is_raising_copies {
+            return Some("the number of copies is being raised, which needs all members".to_owned());
+        }
+
+        // The member that they are for only reports that it is behind.
+        let is_held_by_hints = self.has_members_behind && self.state.pending().next().is_none();
+        let (keeper, partition) = self.state.hinted().next().filter(|_| is_held_by_hints)?;
+        let [keeper, holder] = [keeper, self.state.holder(partition)?].map(|it| self.state.name_of(it));
+        Some(format!("hints for {holder} wait at {keeper}; see '{PROGRAM} handoff status' there"))
     }
 }

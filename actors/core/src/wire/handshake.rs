@@ -10,6 +10,7 @@ use super::frame::{self, FrameHeader, FrameKind};
 use super::{WireError, codec};
 use crate::advice::PROGRAM;
 use crate::ids::{Boot, ClusterId, NodeId};
+use crate::internal::features::HELLO_IS_REVERSED;
 use crate::limits::{HANDSHAKE_BYTES_MAX, NODE_NAME_BYTES_MAX, REASON_BYTES_MAX};
 use crate::ring::RingSize;
 use serde::{Deserialize, Serialize};
@@ -406,7 +407,8 @@ pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed
         return Err(HandshakeRefusal::NotMember { name: name(), theirs: theirs() });
     }
 
-    if hello.node > local.node && hello.purpose != Purpose::Transfer {
+    let may_connect = hello.purpose == Purpose::Transfer || hello.features & HELLO_IS_REVERSED != 0;
+    if hello.node > local.node && !may_connect {
         return Err(HandshakeRefusal::Direction { name: name(), theirs: theirs() });
     }
     Ok(agreed)

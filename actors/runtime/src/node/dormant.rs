@@ -37,7 +37,9 @@ pub(super) fn modules(
     for module in dropped {
         match deleted.contains(module) {
             true => tracing::warn!(module, "deleted the data of a module, as --drop-module says"),
-            false => tracing::warn!(module, "--drop-module names a module that has no data here"),
+            false => {
+                tracing::warn!(module, "--drop-module names an entity, or a module that has no data here")
+            }
         }
     }
     Ok(dormant)

@@ -9,8 +9,8 @@ pub(super) fn open(builder: Option<Box<dyn EntityBuilder>>, start: GroupsStart) 
     let node = start.node.clone();
     let Some(builder) = builder else {
         // It could leave the cluster with replicas that the groups need, and its backups would lack them.
-        let why =
-            "the data directory has entities, and this program has none; start the program that has them";
+        let why = "the data directory has entities, and this program has none; start the program that has them. A \
+             program can drop entities, but has to keep one: without any it cannot run their Raft groups";
         let has_groups = node.store.keyspaces()?.iter().any(is_of_groups);
         return if has_groups { Err(StartError::Module(why.to_owned())) } else { Ok(()) };
     };

@@ -55,7 +55,8 @@ impl GivenTransport for NodeTransport {
 impl SimulatedNetwork {
     fn poll_reachable(&self, from: u16, to: u16, cx: &mut Context<'_>) -> Poll<()> {
         let mut inner = self.inner();
-        if inner.is_cut(from, to) || inner.is_cut(to, from) || inner.without_power.contains(&to) {
+        let is_silent = inner.without_power.contains(&to) || inner.firewalled.contains(&to);
+        if inner.is_cut(from, to) || inner.is_cut(to, from) || is_silent {
             inner.dialling.push(cx.waker().clone());
             return Poll::Pending;
         }

@@ -43,6 +43,7 @@ fn healthy(members: u8) -> Facts {
         record: Arc::default(),
         copies,
         fewest_copies: 3,
+        needing_all_replicas: None,
         conditions: (1..=members).map(|number| (id(number), condition())).collect(),
         absences: BTreeMap::new(),
         broken_routes: Vec::new(),
