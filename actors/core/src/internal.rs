@@ -37,7 +37,7 @@ pub mod features {
 
     /// A bit of the handshake: calls of entities and requests to vnodes can name their request and their trace.
     pub const FEATURE_CAUSES: u64 = crate::wire::handshake::FEATURE_CAUSES;
-    /// A bit of the handshake: the node opens tunnels for other members, and understands the next four bits.
+    /// A bit of the handshake: the node opens tunnels for other members, and understands the next five bits.
     pub const FEATURE_TUNNELS: u64 = crate::wire::handshake::FEATURE_TUNNELS;
     /// Only in a greeting for a transfer: the connection is to become a tunnel instead.
     pub const HELLO_WANTS_TUNNEL: u64 = 1 << 12;
@@ -47,6 +47,8 @@ pub mod features {
     pub const HELLO_TRIES_LARGE: u64 = 1 << 14;
     /// Only in a greeting: the node with the higher id connects, because the other one has not managed to.
     pub const HELLO_IS_REVERSED: u64 = 1 << 15;
+    /// Only in the answer to a greeting that tries a large message: the node has connections to most members.
+    pub const WELCOME_HAS_MAJORITY: u64 = 1 << 16;
 }
 
 pub mod integrity {

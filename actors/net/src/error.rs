@@ -144,6 +144,8 @@ pub enum DialError {
     LargeMessagesLost {
         /// The address.
         address: String,
+        /// Whether that node has connections for requests to most members.
+        has_majority: bool,
     },
 }
 

@@ -6,7 +6,7 @@ use super::names::Resolved;
 use super::socket::{self, Socket, Transport};
 use super::tls;
 use bytes::BytesMut;
-use ringwork_core::internal::features::{FEATURE_TUNNELS, HELLO_TRIES_LARGE};
+use ringwork_core::internal::features::{FEATURE_TUNNELS, HELLO_TRIES_LARGE, WELCOME_HAS_MAJORITY};
 use ringwork_core::limits::HANDSHAKE_BYTES_MAX;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameKind};
@@ -100,9 +100,10 @@ pub(super) async fn greet_within(
     let (buffer, welcome) = greeted.map_err(|_| late(address, "answer the greeting", within))??;
 
     if hello.features & HELLO_TRIES_LARGE != 0 && welcome.features & FEATURE_TUNNELS != 0 {
-        let tried = timeout(within, try_large(&mut socket)).await;
-        let tried = tried.map_err(|_| DialError::LargeMessagesLost { address: address.to_owned() })?;
-        tried.map_err(|_| DialError::LargeMessagesLost { address: address.to_owned() })?;
+        let has_majority = welcome.features & WELCOME_HAS_MAJORITY != 0;
+        if !matches!(timeout(within, try_large(&mut socket)).await, Ok(Ok(()))) {
+            return Err(DialError::LargeMessagesLost { address: address.to_owned(), has_majority });
+        }
     }
     Ok((socket, buffer, welcome))
 }

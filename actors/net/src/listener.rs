@@ -12,7 +12,9 @@ use super::socket::{Acceptor, Socket, secure_inbound};
 use super::transfer::TransferStream;
 use super::tunnel::{self, TUNNELS_MAX};
 use actix::{Actor, ActorContext, Context, Handler};
-use ringwork_core::internal::features::{HELLO_IS_TUNNELLED, HELLO_TRIES_LARGE, HELLO_WANTS_TUNNEL};
+use ringwork_core::internal::features::{
+    HELLO_IS_TUNNELLED, HELLO_TRIES_LARGE, HELLO_WANTS_TUNNEL, WELCOME_HAS_MAJORITY,
+};
 use ringwork_core::wire::handshake::{
     Agreed, FEATURE_RENEWAL, FEATURES, HandshakeRefusal, Hello, Local, MemberCheck, PROTOCOL_MAX,
     PROTOCOL_MIN, Purpose, RefusalReason, Refused, Welcome, judge,
@@ -349,6 +351,8 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
 
 async fn welcome(inner: &Inner, socket: &mut Socket, hello: &Hello, agreed: Agreed) -> bool {
     let own = inner.context.handler.local();
+    let tries_large = hello.features & HELLO_TRIES_LARGE != 0;
+    let majority = if tries_large && inner.has_majority() { WELCOME_HAS_MAJORITY } else { 0 };
     let welcome = Welcome {
         protocol: agreed.protocol,
         cluster: own.cluster,
@@ -356,12 +360,12 @@ async fn welcome(inner: &Inner, socket: &mut Socket, hello: &Hello, agreed: Agre
         node: inner.options.node,
         name: inner.options.name.clone(),
         boot: inner.options.boot,
-        features: agreed.features,
+        features: agreed.features | majority,
     };
 
     let completed = async {
         greet::welcome(socket, &welcome).await?;
-        if hello.features & HELLO_TRIES_LARGE != 0 { greet::answer_large(socket).await } else { Ok(()) }
+        if tries_large { greet::answer_large(socket).await } else { Ok(()) }
     };
     matches!(timeout(inner.context.limits.handshake_within, completed).await, Ok(Ok(())))
 }

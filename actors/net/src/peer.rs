@@ -20,6 +20,7 @@ use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use bytes::BytesMut;
 use ringwork_core::internal::features::{HELLO_IS_REVERSED, HELLO_TRIES_LARGE};
 use ringwork_core::internal::scale::FAN_OUT_MAX;
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::handshake::{FEATURE_RENEWAL, FEATURES, Purpose, RefusalReason, Welcome};
 use ringwork_platform::delayed_warning::DelayedWarning;
 use ringwork_platform::locks::locked;
@@ -356,7 +357,7 @@ impl Peer {
                 if self.line(channel).tunnels_due > 0 {
                     self.dial(channel, ctx);
                 } else {
-                    self.dial_later(channel, ctx);
+                    self.on_all_routes_failed(channel, ctx);
                 }
             }
             Err(error) => {
@@ -408,10 +409,23 @@ impl Peer {
                 if error.may_be_the_route() && self.plan_tunnels(channel) {
                     self.dial(channel, ctx);
                 } else {
-                    self.dial_later(channel, ctx);
+                    self.on_all_routes_failed(channel, ctx);
                 }
             }
         }
+    }
+
+    /// Heartbeats must not keep a member up to which no data gets, because no fallback would replace it.
+    fn on_all_routes_failed(&mut self, channel: Channel, ctx: &mut Context<Self>) {
+        let loses_large = locked(&self.slot.route_fault).as_ref().is_some_and(|fault| fault.answers);
+        let is_useless = channel == Channel::Request && self.dials() && loses_large;
+        if let Some(control) = self.slot.link(Channel::Control).load_full().filter(|_| is_useless)
+            && !planted(Mutant::ReadyWithoutConnections)
+        {
+            control.abort(LinkEnd::because("large messages are lost on all routes"));
+        }
+
+        self.dial_later(channel, ctx);
     }
 
     /// A connection was opened. It replaces an existing one.
@@ -626,8 +640,11 @@ impl Handler<Posted<PeerMessage>> for Peer {
             PeerMessage::Accepted(channel, connection) => self.install_connection(channel, connection, ctx),
             PeerMessage::Ended(channel, serial, end) => self.on_link_end(channel, serial, end, ctx),
             PeerMessage::LargeMessageLost => {
-                let error = DialError::LargeMessagesLost { address: self.spec.address.clone() };
-                *locked(&self.slot.route_fault) = RouteFault::of(&error);
+                // Only this node's own attempts show whether the other one has a majority.
+                let mut fault = locked(&self.slot.route_fault);
+                let has_majority = !fault.as_ref().is_some_and(|fault| fault.lacks_majority);
+                let address = self.spec.address.clone();
+                *fault = RouteFault::of(&DialError::LargeMessagesLost { address, has_majority });
             }
             PeerMessage::Nudge => {
                 for channel in Channel::ALL {

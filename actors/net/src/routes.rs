@@ -19,6 +19,8 @@ use std::sync::Arc;
 pub struct RouteFault {
     /// Whether the peer answers greetings, and only large messages are lost.
     pub answers: bool,
+    /// Whether it has said in such an answer that it lacks connections to most members, too.
+    pub lacks_majority: bool,
     /// The reason in words.
     pub why: String,
 }
@@ -26,16 +28,25 @@ pub struct RouteFault {
 impl RouteFault {
     pub(super) fn of(error: &DialError) -> Option<Self> {
         let answers = matches!(error, DialError::LargeMessagesLost { .. });
+        let lacks_majority = matches!(error, DialError::LargeMessagesLost { has_majority: false, .. });
         let may_be_running = match error {
             DialError::Unresolved { .. } | DialError::Insecure { .. } => true,
             DialError::Refused { refused, .. } => refused.reason == RefusalReason::Certificate,
             _ => answers,
         };
-        may_be_running.then(|| Self { answers, why: error.to_string() })
+        may_be_running.then(|| Self { answers, lacks_majority, why: error.to_string() })
     }
 }
 
 impl Inner {
+    /// Whether this node and the peers to which it has a connection for requests are most members.
+    pub(super) fn has_majority(&self) -> bool {
+        let peers = self.peers.load();
+        let connected =
+            peers.iter().filter(|entry| entry.slot.link(Channel::Request).load().is_some()).count();
+        2 * (connected + 1) > peers.len() + 1
+    }
+
     /// Remembers where a peer has connected from, in case its name cannot be resolved.
     pub(super) fn note_caller(&self, node: NodeId, from: SocketAddr) {
         if let Some(entry) = find(&self.peers.load(), node) {

@@ -5,6 +5,7 @@ use super::certificates::{Certificates, Holder};
 use super::error::DialError;
 use super::names::{Names, Resolved};
 use super::tls::{self, Secured};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwork_core::internal::advice::PROGRAM;
 use std::fmt;
 use std::io;
@@ -15,6 +16,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+
+/// How long one address of a name is tried alone.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
 /// The transport for connections between nodes. Cheap to clone.
 #[derive(Clone)]
@@ -174,8 +178,25 @@ pub(super) enum Acceptor {
     Given(Box<dyn GivenListener>),
 }
 
-async fn connect_tcp(address: &[SocketAddr]) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+/// An address that is silent does not keep the next one from being tried (Happy Eyeballs, RFC 8305).
+async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let mut untried = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+
+    loop {
+        attempts.extend(untried.next().map(TcpStream::connect));
+        match tokio::time::timeout(NEXT_ADDRESS_AFTER, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
+    }
+}
+
+async fn connect_tcp(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let stream = connect_to_any(addresses).await?;
     // Frames are combined before they are written, so waiting for more data would only add delay.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -406,5 +427,24 @@ impl AsyncWrite for Socket {
             Self::Secured(secured) => Pin::new(&mut **secured).poll_shutdown(cx),
             Self::Given(stream) => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one() {
+        // A listener whose backlog is full drops further attempts.
+        let silent = tokio::net::TcpSocket::new_v4().unwrap();
+        silent.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let silent = silent.listen(0).unwrap();
+        let _waiting = TcpStream::connect(silent.local_addr().unwrap()).await.unwrap();
+
+        let open = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [&silent, &open].map(|listener| listener.local_addr().unwrap());
+        let connected = tokio::time::timeout(Duration::from_secs(30), connect_tcp(&addresses)).await;
+        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), addresses[1]);
     }
 }

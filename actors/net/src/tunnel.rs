@@ -55,15 +55,13 @@ pub(super) async fn dial(
 
     let address = &format!("{address} (through {})", relay.name);
     let connect = async {
-        let secured = socket::secure_outbound(transport, open(inner, relay, to).await?).await?;
-        match secured {
+        let opened = open(inner, relay, to).await?;
+        match timeout(within, socket::secure_outbound(transport, opened)).await?? {
             Some(socket) => Ok(socket),
             None => open(inner, relay, to).await,
         }
     };
-    let socket = timeout(within, connect).await;
-    let socket = socket.map_err(|_| greet::late(address, "accept the connection", within))?;
-    let socket = socket.map_err(|source| greet::unreachable(address, source))?;
+    let socket = connect.await.map_err(|source| greet::unreachable(address, source))?;
 
     let hello = Hello { features: hello.features | HELLO_IS_TUNNELLED, ..hello.clone() };
     greet::greet_within(socket, address, &hello, within).await
@@ -81,7 +79,8 @@ async fn open(inner: &Inner, relay: &Relay, to: NodeId) -> io::Result<Socket> {
         greet::write_all(&mut socket, &to.0).await?;
         socket.read_u8().await
     };
-    match asked.await {
+    // The relay may wait for a name server first, and then for the connection.
+    match timeout(2 * within, asked).await? {
         Ok(OPENED) => socket.into_plain(),
         _ => Err(io::Error::other(format!("{} cannot reach it either", relay.name))),
     }
@@ -93,7 +92,7 @@ pub(super) async fn serve(inner: &Inner, mut near: Socket, permits: (Permit, Per
     let mut to = NodeId(Default::default());
     timeout(within, near.read_exact(&mut to.0)).await??;
 
-    let far = timeout(within, connect_to_member(inner, to)).await.ok().flatten();
+    let far = connect_to_member(inner, to).await;
     let answer = [if far.is_some() { OPENED } else { NOT_OPENED }];
     timeout(within, greet::write_all(&mut near, &answer)).await??;
     let Some(far) = far else { return Ok(()) };
@@ -120,8 +119,9 @@ async fn copy_both_ways(near: Portable, far: Portable) -> io::Result<((), ())> {
 async fn connect_to_member(inner: &Inner, to: NodeId) -> Option<Socket> {
     let address = inner.direct_address_of(to)?;
     let transport = &inner.options.transport;
-    let resolved = transport.look_up(&address, true, inner.context.limits.handshake_within).await;
-    socket::connect_plain(transport, &address, &resolved.ok()?.addresses).await.ok()
+    let within = inner.context.limits.handshake_within;
+    let resolved = transport.look_up(&address, true, within).await.ok()?;
+    timeout(within, socket::connect_plain(transport, &address, &resolved.addresses)).await.ok()?.ok()
 }
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {

@@ -81,7 +81,7 @@ fn a_rollout_by_the_probe_stops_at_a_node_that_takes_no_writes() {
 #[test]
 fn hints_that_wait_are_named() {
     let mut cluster = Cluster::start(3, &SETTINGS);
-    run(cluster.node(0), "handoff pause");
+    (0..2).for_each(|number| _ = run(cluster.node(number), "handoff pause"));
     cluster.stop(2);
     cluster.wait_seen(2, "down");
     assert_eq!(cluster.ask(0, "PUT", "/buckets/b/keys/k?w=3", "1").status, 204);
@@ -107,6 +107,35 @@ fn a_rollout_stops_at_an_actor_that_panics_when_it_starts() {
 }
 
 #[test]
+fn the_probe_paces_the_correction_of_a_module_that_fails_everywhere() {
+    let mut cluster = cluster_of("two_modules");
+    let sound = cluster.launches.clone();
+    cluster.stop_all();
+    for (number, launch) in sound.iter().enumerate() {
+        cluster.launches[number] = launch.clone().variable("LISTS_ARE_BROKEN", "1");
+        cluster.spawn_again(number);
+    }
+    wait_until("all are in service", || (0..3).all(|number| passes_probe(&cluster, number)));
+    wait_until("all show it", || {
+        (0..3).all(|number| metric(cluster.node(number), "modules_failing", "") == 1.0)
+    });
+
+    (0..2).for_each(|number| _ = run(cluster.node(number), "handoff pause"));
+    cluster.stop(2);
+    cluster.wait_seen(2, "down");
+    assert_eq!(cluster.ask(0, "POST", "/sums/k", "1").status, 200);
+    cluster.launches[2] = sound[2].clone();
+    cluster.start_again(2);
+    refused(cluster.node(0), "wait safe --timeout 5s", "restart that node first");
+    assert!(!passes_probe(&cluster, 2), "it lacks a write");
+
+    (0..2).for_each(|number| _ = run(cluster.node(number), "handoff resume"));
+    wait_until("only the corrected node is in service", || {
+        passes_probe(&cluster, 2) && !passes_probe(&cluster, 0)
+    });
+}
+
+#[test]
 fn a_node_whose_actors_panic_is_not_admitted() {
     let mut cluster = cluster_of("two_modules");
     let program = crate::modules::example("two_modules");
@@ -120,6 +149,9 @@ fn a_node_whose_actors_panic_is_not_admitted() {
     });
     refused(cluster.node(0), "cluster commit", "n4 cannot join");
     assert!(!passes_probe(&cluster, joiner));
+    assert!(
+        String::from_utf8_lossy(&cluster.node(0).run(&["doctor"]).stdout).contains("n4, which is joining")
+    );
 }
 
 #[test]

@@ -16,7 +16,7 @@ use ringwork_core::mutant::{Mutant, plant};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const EPISODES: u64 = 12;
+const EPISODES: u64 = 13;
 /// How long a rollout waits for a node before it gives up.
 const ROLLOUT_PATIENCE: Duration = Duration::from_secs(40);
 const BEYOND_LATE_COPIES: Duration = Duration::from_secs(25);
@@ -91,7 +91,7 @@ impl Story<'_> {
         }
         self.test_at_random_moments().await;
 
-        // The others have given up their copies for it, and have no hints, because it was never down.
+        // What it has missed before it was seen as down is in no hints, and the late copies have been given up.
         sleep(BEYOND_LATE_COPIES).await;
         if self.one_in(2) {
             self.cluster.stop_supervising(node);
@@ -104,6 +104,28 @@ impl Story<'_> {
             // A list may fail, but it must not lack a key.
             let _ = self.cluster.history.list(*at, Kind::Kv).await;
             sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// No side has a majority: two halves lose each other's large packets, or all nodes do. Each side has to serve.
+    async fn narrow_everywhere(&self) {
+        let nodes = self.cluster.running();
+        let sides = if nodes.len().is_multiple_of(2) { 2 } else { nodes.len() };
+        self.note(&format!("{sides} sides lose each other's large packets"));
+
+        // No side can read what the others write meanwhile.
+        self.cluster.history.avoid(&nodes).await;
+        for (place, from) in nodes.iter().enumerate() {
+            for (_, to) in nodes.iter().enumerate().filter(|(other, _)| other % sides != place % sides) {
+                self.cluster.fleet().network().narrow(*from as u8, *to as u8);
+            }
+        }
+
+        let serve = async || self.oracle.all_are_ready_and_serve().await;
+        for _ in 0..2 {
+            let served = self.oracle.within(ROLLOUT_PATIENCE, serve).await;
+            assert!(served.is_ok(), "a side does not serve: {served:?}");
+            sleep(Duration::from_secs(20)).await;
         }
     }
 
@@ -131,6 +153,15 @@ impl Story<'_> {
         self.cluster.running().into_iter().for_each(|node| network.silence_name_server(node as u8));
         network.reset_between(one as u8, other as u8);
         self.test_at_random_moments().await;
+
+        // A tunnel has to wait for the name server at both of its first two nodes.
+        if self.one_in(2) {
+            network.cut(one as u8, other as u8);
+            let has_tunnel = async || self.oracle.has_tunnel(one);
+            let opened = self.oracle.within(ROLLOUT_PATIENCE, has_tunnel).await;
+            assert!(opened.is_ok(), "{}: {opened:?}", oracle::NOT_ROUTED_ROUND);
+            return;
+        }
 
         // A node that restarts has forgotten all addresses, and learns them from those that connect to it.
         if self.one_in(2) {
@@ -298,6 +329,7 @@ impl Story<'_> {
                 8 => self.grow_and_shrink().await,
                 9 => self.full_disks().await,
                 10 => self.firewalled_node().await,
+                11 => self.narrow_everywhere().await,
                 _ => self.roll_back_module(release).await,
             }
 

@@ -6,7 +6,6 @@ use crate::cluster::plan_status::admitted;
 use crate::context::cluster_record::{Program, Record};
 use crate::context::node_core::NodeCore;
 use crate::context::reachability;
-use crate::context::troubles::{Effect, Part};
 use crate::context::{condition, losses, metadata};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Plan, Status};
@@ -106,9 +105,7 @@ pub(crate) async fn objections(node: &NodeCore, state: &ClusterState, plan: &Pla
         let of_setup =
             conditions.get(&joiner).and_then(|it| objection(&record, it.configured_copies, &it.program));
         let mut troubles = conditions.get(&joiner).into_iter().flat_map(|it| it.troubles.iter().flatten());
-        let of_modules = troubles
-            .find(|it| (it.part, it.effect) == (Part::Modules, Effect::Failing))
-            .map(|it| it.text.clone());
+        let of_modules = troubles.find(|it| it.is_failing_module()).map(|it| it.text.clone());
         let name = state.name_of(joiner);
         objections.extend(
             of_setup.or(of_modules).or_else(|| objection_to_release(node, &record, joiner)).map(|why| {

@@ -8,10 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// Written by the gossip agent and the ring manager, and read by vnodes and the handoff manager.
 #[derive(Default)]
 pub struct CompletenessState {
-    /// All replicas here have been complete at some time since the start.
+    /// At some time since the start, all replicas here have been complete, and the node has had no fault.
     pub has_caught_up: AtomicBool,
-    /// The node counts as in service without that, because no running member could help it to catch up.
+    /// The same, whether or not its program and its disk work.
+    pub has_got_writes: AtomicBool,
+    /// The node need not catch up to count as in service, because no running member could help it.
     pub is_catching_up_waived: AtomicBool,
+    /// Its own faults do not keep it out of service either, because no running member was in service.
+    pub are_faults_waived: AtomicBool,
     /// The second since the start in which a probe has last asked the members about that.
     pub waiver_asked_in_second: AtomicU64,
     /// The completeness epoch: how often all replicas of this node became incomplete. Raised before any other node can

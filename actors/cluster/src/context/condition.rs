@@ -57,6 +57,8 @@ pub(crate) struct Condition {
     pub(crate) lacks_nothing_needed: bool,
     /// See [`troubles::has_caught_up`].
     pub(crate) has_caught_up: bool,
+    /// See [`troubles::has_got_writes`].
+    pub(crate) has_got_writes: bool,
     /// `None` without `cluster.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) automation: Option<Observation>,
@@ -91,6 +93,7 @@ impl Condition {
             route_faults: troubles::route_faults(node),
             lacks_nothing_needed: troubles::unintended_lack(node).is_none(),
             has_caught_up: troubles::has_caught_up(node),
+            has_got_writes: troubles::has_got_writes(node),
             automation: node.automation().map(|automation| automation.observe(node)),
             disk: with_disk.then(|| node.disk_report()).flatten(),
         }

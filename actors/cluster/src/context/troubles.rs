@@ -32,6 +32,13 @@ pub struct Trouble {
     pub text: String,
 }
 
+impl Trouble {
+    /// Whether the node's program does not work.
+    pub(crate) fn is_failing_module(&self) -> bool {
+        self.part == Part::Modules && self.effect == Effect::Failing
+    }
+}
+
 /// A part of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -126,6 +133,7 @@ pub(crate) fn watch(node: &NodeCore) {
 
     node.modules.actors.watch(now);
     has_caught_up(node);
+    has_got_writes(node);
 }
 
 /// The members that are up, and those that are seen as down although they answer greetings.
@@ -174,10 +182,17 @@ pub(crate) fn lastingly_incomplete(node: &NodeCore) -> BTreeSet<Partition> {
     if is_lasting { node.ring.load().incomplete().clone() } else { BTreeSet::new() }
 }
 
-/// No fallback replaces a member that is up, so without connections to most of them there is no quorum.
+/// Whether this node lacks connections to most members that run, and clients are better off at these. If no side has a
+/// majority, each has to serve, as in a network partition.
 fn is_cut_off(node: &NodeCore) -> bool {
-    let unconnected = unconnected(node).len();
-    unconnected > 0 && 2 * unconnected > others_up(node).len() && !planted(Mutant::ReadyWithoutConnections)
+    let members = unconnected(node);
+    let lacks_majority = |member| {
+        node.network().and_then(|network| network.route_fault(member)).is_some_and(|it| it.lacks_majority)
+    };
+
+    members.iter().any(|member| !lacks_majority(*member))
+        && 2 * members.len() > others_up(node).len() + 1
+        && !planted(Mutant::ReadyWithoutConnections)
 }
 
 fn is_leaving(node: &NodeCore) -> bool {
@@ -290,15 +305,17 @@ fn backlog(node: &NodeCore) -> Option<String> {
         return Some(format!("its program lacks {lack}; if that is intended, see --drop-module"));
     }
 
+    // Actors in a crash loop are always starting, and have a trouble of their own.
+    lack_of_writes(node).or_else(|| starting_actors(node).filter(|_| failing_module(node).is_none()))
+}
+
+fn lack_of_writes(node: &NodeCore) -> Option<String> {
     let view = node.ring.load();
     let why = match view.incomplete().len() {
         _ if node.has_damage() => "it has damaged data",
         count @ 1.. => return Some(format!("{count} of its partitions may still lack writes")),
         _ if node.refills.are_open(view.state(), node.id) => "its modules in memory are being refilled",
-        _ => {
-            let of_entities = || node.entity_hooks()?.health.backlog();
-            return starting_actors(node).or_else(|| node.modules.backlog()).or_else(of_entities);
-        }
+        _ => return node.modules.backlog().or_else(|| node.entity_hooks()?.health.backlog()),
     };
     Some(why.to_owned())
 }
@@ -327,9 +344,23 @@ pub(crate) fn unintended_lack(node: &NodeCore) -> Option<String> {
     node.record().own.program.lack_of(&needed)
 }
 
-/// Whether the program of this node is not known to work. No other member can help with that.
+/// Whether the program of this node is known not to work. No other member can help with that.
+pub(crate) fn is_program_wrong(node: &NodeCore) -> bool {
+    failing_module(node).or_else(|| unintended_lack(node)).is_some()
+}
+
+/// Whether it is not known to work.
 pub(crate) fn is_program_in_doubt(node: &NodeCore) -> bool {
-    failing_module(node).or_else(|| starting_actors(node)).or_else(|| unintended_lack(node)).is_some()
+    is_program_wrong(node) || starting_actors(node).is_some()
+}
+
+/// Whether this node has had all writes of its partitions at any time since its start.
+pub(crate) fn has_got_writes(node: &NodeCore) -> bool {
+    let latch = &node.completeness.has_got_writes;
+    if !latch.load(Ordering::Relaxed) && why_not_serving(node).is_none() && lack_of_writes(node).is_none() {
+        latch.store(true, Ordering::Relaxed);
+    }
+    latch.load(Ordering::Relaxed)
 }
 
 /// Why this node is not back in service, if it has just started.

@@ -3,6 +3,7 @@
 use super::verdicts::{Absence, Facts, Finding, Progress, SETTINGS, loss_of};
 use crate::cluster::administration::AdministrationRefusal;
 use crate::context::cluster_record::{self, Record};
+use crate::context::completeness::CompletenessState;
 use crate::context::condition::{self, Condition};
 use crate::context::node_core::NodeCore;
 use crate::context::stability::admitted;
@@ -203,8 +204,14 @@ fn sign_of_empty_volume(node: &NodeCore) -> Option<String> {
 
 /// Whether waiting could keep the whole cluster out of service: all nodes have started together, or one stays down.
 async fn cannot_be_helped(node: &NodeCore) -> bool {
-    let has_started_with_all = &node.completeness.is_catching_up_waived;
-    if has_started_with_all.load(Ordering::Relaxed) {
+    let CompletenessState { is_catching_up_waived, are_faults_waived, .. } = &node.completeness;
+    let is_waived = || {
+        are_faults_waived.load(Ordering::Relaxed)
+            && (is_catching_up_waived.load(Ordering::Relaxed) || troubles::has_got_writes(node))
+    };
+    // A wrong program is only in service for as long as no other one is.
+    let is_program_wrong = troubles::is_program_wrong(node);
+    if is_waived() && !is_program_wrong {
         return true;
     }
 
@@ -215,24 +222,33 @@ async fn cannot_be_helped(node: &NodeCore) -> bool {
 
     // Without a majority in sight it may be this node that is cut off, for example by a wrong setting.
     if 2 * up <= waited_for || node.is_outside() {
-        return false;
+        return is_waived();
     }
     let uptime = node.clock.moment();
     // A program that does not work has to stop its rollout, unless no member that runs is in service.
     if up < members.len() && (uptime <= MEMBERS_HEARD_WITHIN || !troubles::is_program_in_doubt(node)) {
-        return uptime > MEMBERS_HEARD_WITHIN;
+        return uptime > MEMBERS_HEARD_WITHIN || is_waived();
     }
 
     // The probe needs no login, so it must not cause more than a few messages.
     if node.completeness.waiver_asked_in_second.swap(uptime.as_secs(), Ordering::Relaxed) == uptime.as_secs()
     {
-        return false;
+        return is_waived();
     }
+
     let conditions = survey(node).await;
-    let mut running = members.iter().filter(|member| view.availability(**member) != Availability::Down);
-    let are_all_behind = running.all(|member| conditions.get(member).is_some_and(|it| !it.has_caught_up));
-    has_started_with_all.fetch_or(are_all_behind, Ordering::Relaxed);
-    are_all_behind
+    let all_running = |holds: fn(&Condition) -> bool| {
+        let mut running = members.iter().filter(|member| view.availability(**member) != Availability::Down);
+        running.all(|member| conditions.get(member).is_some_and(holds))
+    };
+    is_catching_up_waived
+        .fetch_or(all_running(|it| !it.has_caught_up && !it.has_got_writes), Ordering::Relaxed);
+    if all_running(|it| !it.has_caught_up) {
+        are_faults_waived.store(true, Ordering::Relaxed);
+    } else if is_program_wrong && conditions.values().any(|it| it.has_caught_up) {
+        are_faults_waived.store(false, Ordering::Relaxed);
+    }
+    is_waived()
 }
 
 /// Serves the lost keys again, with what is left of them. Returns the partitions of each module.

@@ -105,6 +105,7 @@ impl Facts {
         let mut findings = self.losses();
         findings.extend(self.absent_members());
         findings.extend(self.troubles());
+        findings.extend(self.failing_joiners());
         findings.extend(self.routes());
         findings.extend(self.incomplete_replicas());
         findings.extend(self.modules_being_added());
@@ -182,12 +183,27 @@ impl Facts {
             };
 
             findings.extend(troubles.iter().map(|trouble| {
+                let remedy =
+                    if trouble.is_failing_module() { "; restart that node first, corrected" } else { "" };
+                let text = at(&trouble.text) + remedy;
                 let (check, advice) = check_and_advice(trouble);
                 let (is_problem, forbids_stop) = (trouble.effect.is_problem(), trouble.effect.forbids_stop());
-                Finding { is_problem, forbids_stop, ..Finding::warning(check, at(&trouble.text), advice) }
+                Finding { is_problem, forbids_stop, ..Finding::warning(check, text, advice) }
             }));
         }
         findings
+    }
+
+    /// A commit would refuse them. They hold nothing yet, so they forbid no stop.
+    fn failing_joiners(&self) -> Vec<Finding> {
+        let found = |(member, condition): (&NodeId, &Condition)| {
+            let trouble = condition.troubles.iter().flatten().find(|it| it.is_failing_module())?;
+            let text = format!("at {}, which is joining, {}", self.state.name_of(*member), trouble.text);
+            let advice = "correct its program before the commit; its log has the details";
+            Some(Finding { forbids_stop: false, ..Finding::problem(MEMBERS, text, advice) })
+        };
+        let joins = |member: NodeId| self.state.status(member) == Some(Status::Joining);
+        self.conditions.iter().filter(|(member, _)| joins(**member)).filter_map(found).collect()
     }
 
     /// A broken route is a problem even while a tunnel goes round it. It forbids a stop unless a relay is to spare.

@@ -144,6 +144,22 @@ impl<'a> Oracle<'a> {
         try_join_all(self.cluster.running().into_iter().map(&through)).await.map(drop)
     }
 
+    /// Whether each node is ready, and serves the modules that stay available in a network partition.
+    pub(super) async fn all_are_ready_and_serve(&self) -> Result<(), String> {
+        let through = async |node| {
+            for kind in [Kind::Chat, Kind::Kv].repeat(KEYS_TRIED) {
+                self.try_key(node, kind).await?;
+            }
+            self.ready(node).await
+        };
+        try_join_all(self.cluster.running().into_iter().map(&through)).await.map(drop)
+    }
+
+    pub(super) fn has_tunnel(&self, node: u16) -> Result<(), String> {
+        let has_one = self.cluster.fleet().with(node, |node| !troubles::tunnelled(node.core()).is_empty());
+        (has_one == Some(true)).then_some(()).ok_or(format!("n{node} has no tunnel"))
+    }
+
     pub(super) async fn assert_all_is_served(&self, claim: &str) {
         let served = self.within(NOTICED_WITHIN, async || self.all_is_served().await).await;
         assert!(served.is_ok(), "{claim}: {served:?}");
