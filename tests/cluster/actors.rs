@@ -2,6 +2,7 @@
 
 mod jobs;
 mod probe;
+mod unasked;
 
 use crate::harness::{Machine, become_one, settle, simulate};
 use crate::{eventually, run, stop};

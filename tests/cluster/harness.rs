@@ -45,6 +45,11 @@ pub(crate) fn simulate(body: impl Future<Output = ()>) {
     });
 }
 
+/// The network of the running simulation.
+pub(crate) fn network() -> SimulatedNetwork {
+    SIMULATION.with(|simulation| simulation.network.clone())
+}
+
 /// A machine: the address and the persistent state of one node.
 pub(crate) struct Machine {
     number: u8,

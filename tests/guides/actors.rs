@@ -1,9 +1,10 @@
 //! The snippets of docs/actors.md, with the code that they need to compile.
 
-use actix::{Actor, ActorFutureExt, Context, Handler, Message, ResponseActFuture, WrapFuture};
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseActFuture, WrapFuture};
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 struct Cache {
     pages: BTreeMap<String, String>,
@@ -34,4 +35,46 @@ impl Handler<Call<Fetch>> for Cache {
 
 async fn fetch(url: String) -> String {
     format!("the page at {url}")
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Subscription {
+    seconds_left: u64,
+}
+
+impl Subscription {
+    fn is_expired(&self) -> bool {
+        self.seconds_left == 0
+    }
+}
+
+struct Table {
+    topics: BTreeMap<String, BTreeMap<String, Subscription>>,
+    vnode: VnodeHandle<Self>,
+}
+
+impl Actor for Table {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.run_interval(Duration::from_secs(1), |table, _| {
+            for (topic, subscriptions) in &mut table.topics {
+                if table.vnode.is_first_for(topic) {
+                    subscriptions.retain(|_, subscription| !subscription.is_expired());
+                    table.vnode.changed(topic);
+                }
+            }
+        });
+    }
+}
+
+impl ActorModule for Table {
+    const SERVICE: &str = "topics";
+    const MESSAGES: &[Handles<Self>] = &[];
+    type Id = String;
+    type Entry = Subscription;
+
+    fn entries(&mut self) -> &mut impl Entries<String, Subscription> {
+        &mut self.topics
+    }
 }

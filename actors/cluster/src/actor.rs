@@ -17,6 +17,7 @@ pub use call::{Call, VnodeHandle};
 pub use coordinator::ActorAt;
 pub use entries::Entries;
 
+use crate::request::CallError;
 use actix::{Actor, Context, Handler, Message};
 use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries};
 use ringwork_core::module::item::order::Ordered;
@@ -56,6 +57,10 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
 
     /// Where the actor keeps its entries.
     fn entries(&mut self) -> &mut impl Entries<Self::Id, Self::Entry>;
+
+    /// What the actor has changed in this key without a call could not be stored, and it has the stored entries again.
+    /// It may repeat the change unless the error is [`CallError::Wrong`].
+    fn rolled_back(&mut self, key: &str, error: &CallError, ctx: &mut Context<Self>) {}
 
     /// The partition begins to move to another node. Messages keep coming.
     fn handoff_starting(&mut self, ctx: &mut Context<Self>) {}

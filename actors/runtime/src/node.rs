@@ -289,6 +289,7 @@ impl Node {
         self.core.store.space().inspect(|space| space.end_waits());
         if !self.core.is_stopping() {
             self.core.modules.draining.drain(patience).await;
+            self.core.modules.stop_actors(patience).await;
         }
         self.refuse_new_work();
         if let Some(hooks) = self.core.entity_hooks() {

@@ -525,6 +525,7 @@ impl Served {
         let left = || deadline.saturating_sub(clock.moment()).max(timeout.min(LAST_STEPS_WITHIN));
 
         self.node.core().modules.draining.drain(timeout).await;
+        self.node.core().modules.stop_actors(left()).await;
         self.node.refuse_new_work();
         self.closing.send_replace(true);
         let empty = async {

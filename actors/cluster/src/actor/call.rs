@@ -9,6 +9,7 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::{Effect, Job, JobName, Outgoing, Starter};
 use ringwork_core::ring::{KeyHash, RingSize};
+use ringwork_core::routing::preflist::Role;
 use ringwork_platform::locks::locked;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -150,16 +151,20 @@ impl<A: ActorModule> VnodeHandle<A> {
         Service::new(self.0.place.service.clone())
     }
 
-    /// Replicates the entries of a key that the actor has changed without a call, for example in an interval.
+    /// Replicates the entries of a key that the actor has changed without a call, for example in an interval or in
+    /// `stopped`. If that would undo a write that the actor has not seen, see [`ActorModule::rolled_back`].
     pub fn changed(&self, key: &str) {
         self.0.note_changed(key);
     }
 
-    /// Whether this actor is the key's first replica, for work that only one of them should do.
+    /// Whether this actor is the key's first replica that is up, for work that only one of them should do.
     pub fn is_first_for(&self, key: &str) -> bool {
         let node = &self.0.place.service.node;
         let partition = self.0.place.partition;
         let preflist = self.calls().preflist(key.as_bytes(), node.copies());
-        preflist.first().is_some_and(|first| (first.node, first.partition) == (node.id, partition))
+
+        // A fallback has only the writes since its primary has gone down.
+        let first = preflist.iter().find(|entry| entry.role == Role::Primary).or(preflist.first());
+        first.is_some_and(|first| (first.node, first.partition) == (node.id, partition))
     }
 }

@@ -34,6 +34,8 @@ use std::time::Duration;
 
 /// How often replicas are compared for one call.
 const COMPARISONS_MAX: u32 = READ_ROUNDS_MAX - 1;
+/// How long each read for a change without a call may take. Calls for its key wait meanwhile.
+const CHECK_READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// The actors of one key.
 pub struct ActorAt<'a, A: ActorModule> {
@@ -115,6 +117,41 @@ impl<A: ActorModule> Service<OfActor<A>> {
 
     fn now_ms(&self) -> u64 {
         self.core().node.clock.wall_ms()
+    }
+
+    /// Lists the entries of a key at a majority and at this node's replica, unless a majority has this digest.
+    pub(super) async fn list_unless_same(
+        &self,
+        key: &[u8],
+        own: Partition,
+        digest: u64,
+    ) -> Result<Vec<Page>, CallError> {
+        let node = &self.core().node;
+        let at = self.at(String::from_utf8_lossy(key)).by_majority();
+        let deadline = at.deadline();
+        let soon = || deadline.min(node.clock.moment().saturating_add(CHECK_READ_WITHIN));
+
+        // Actors that are busy or have stopped give no digest, but their vnodes still give lists.
+        let head = CallHead::new(key, Default::default(), Mode::Digest, CallId::default(), self.now_ms());
+        let quorum = at.read_for(&head, command(head.clone()), soon()).await.and_then(answer_of);
+        if quorum.is_ok_and(|quorum| quorum.handled != Handled::Differs && quorum.digest == digest) {
+            return Ok(Vec::new());
+        }
+
+        let replicas = at.request(deadline).replicas()?;
+        let entry = replicas.into_iter().find(|entry| (entry.node, entry.partition) == (node.id, own));
+        let own = entry.map(|entry| FirstReplica { entry, digest, is_complete: true });
+
+        let mut pages = Vec::new();
+        let mut after = None;
+        loop {
+            let page = at.list(&head, after, own.as_ref(), soon()).await.map_err(nothing_done)?;
+            after = page.end.clone();
+            pages.push(page);
+            if after.is_none() {
+                return Ok(pages);
+            }
+        }
     }
 
     /// Has the first replica handle a timer or message, whatever its kind.
@@ -384,6 +421,31 @@ impl<A: ActorModule> ActorAt<'_, A> {
         Ok(request.before_write()?.read_unless(degraded, read).await??)
     }
 
+    /// A page of the entries of the key, joined from a quorum and the replica `first`.
+    async fn list(
+        &self,
+        head: &CallHead,
+        after: Option<Blob>,
+        first: Option<&FirstReplica>,
+        deadline: Moment,
+    ) -> Result<Page, CallError> {
+        let list = EntriesCommand::List { key: head.key.clone(), after };
+        let mut page = page_of(self.read_for(head, list.clone(), deadline).await?)?;
+
+        // The page for an incomplete replica may have come from a node with its hints, or from its old holder.
+        let is_listed =
+            |first: &FirstReplica| first.is_complete && page.partitions.contains(&first.entry.partition);
+        if let Some(FirstReplica { entry: first, .. }) = first.filter(|first| !is_listed(first)) {
+            // If that replica does not answer, all entries count as differing.
+            let left = deadline.saturating_sub(self.service.core().node.clock.moment());
+            let own = self.service.sync_command(first, &list, left).await;
+            let pages =
+                [EntriesReply::Page(page), own.unwrap_or(EntriesReply::Page(Page::of(first.partition)))];
+            page = page_of(OfActor::<A>::resolve(&list, &pages).ok_or(CallError::Unknown)?.reply)?;
+        }
+        Ok(page)
+    }
+
     /// Lists the entries of the key at a quorum and at the replica `first`, sends all replicas those that differ, and
     /// notes them in the call.
     async fn compare(
@@ -396,20 +458,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
         head.needs.clear();
         loop {
             let is_first = after.is_none();
-            let list = EntriesCommand::List { key: head.key.clone(), after };
-            let mut page = page_of(self.read_for(head, list.clone(), deadline).await?)?;
-
-            // The page for an incomplete replica may have come from a node with its hints, or from its old holder.
-            let is_listed =
-                |first: &FirstReplica| first.is_complete && page.partitions.contains(&first.entry.partition);
-            if let Some(FirstReplica { entry: first, .. }) = first.filter(|first| !is_listed(first)) {
-                // If that replica does not answer, all entries count as differing.
-                let left = deadline.saturating_sub(self.service.core().node.clock.moment());
-                let own = self.service.sync_command(first, &list, left).await;
-                let pages =
-                    [EntriesReply::Page(page), own.unwrap_or(EntriesReply::Page(Page::of(first.partition)))];
-                page = page_of(OfActor::<A>::resolve(&list, &pages).ok_or(CallError::Unknown)?.reply)?;
-            }
+            let page = self.list(head, after, first, deadline).await?;
 
             head.compared.retain(|partition| page.partitions.contains(partition));
             if is_first {

@@ -1,10 +1,14 @@
 //! What happens inside of an actor: a future in its context takes work from the queue, and calls the handlers. This
 //! module decides when each call may run. `awaiting` has the handlers that await, `changes` finds what a call has
-//! changed and has the vnode commit it, and `learning` gives the actor the entries of its vnode.
+//! changed and has the vnode commit it, `unasked` stores changes without a call, and `learning` gives the actor the
+//! entries of its vnode.
 
 mod awaiting;
 mod changes;
 mod learning;
+mod unasked;
+
+pub(super) use unasked::Check;
 
 use super::call::{Changes, Shared};
 use super::starting::Started;
@@ -12,7 +16,7 @@ use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode::{Notice, PendingCall};
-use actix::{ActorContext, ActorFuture, AsyncContext, Context};
+use actix::{ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::call_id::CallId;
@@ -39,6 +43,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use unasked::LastChanges;
 
 /// How long a handler may take to reply.
 pub(super) const REPLY_WITHIN: Duration = Duration::from_secs(60);
@@ -74,8 +79,14 @@ pub(super) struct Dispatcher<A: ActorModule> {
     open_timers: RefCell<Timers>,
     /// The due timers that such a call replaces.
     timers_put_off: RefCell<Vec<Work<A>>>,
+    /// The number of keys whose changes without a call are being checked, and whether further ones wait for that.
+    checks: Cell<usize>,
+    are_changes_queued: Cell<bool>,
+    last_changes: RefCell<Vec<LastChanges>>,
     is_gone: Cell<bool>,
     is_ending: Cell<bool>,
+    /// Whether `Actor::stopped` has been called here.
+    has_stopped: Cell<bool>,
 }
 
 /// A call between its start and its commit.
@@ -176,8 +187,12 @@ impl<A: ActorModule> Dispatcher<A> {
             timers,
             open_timers,
             timers_put_off,
+            checks: Cell::default(),
+            are_changes_queued: Cell::default(),
+            last_changes: RefCell::default(),
             is_gone,
             is_ending,
+            has_stopped: Cell::default(),
         }
     }
 
@@ -226,6 +241,10 @@ impl<A: ActorModule> Dispatcher<A> {
         !self.open.borrow().is_empty()
     }
 
+    pub(super) fn has_stopped(&self) -> bool {
+        self.has_stopped.get()
+    }
+
     /// Tells the open calls why the actor has ended, accepts no more work, and returns what is left.
     pub(super) fn close(&self, why: &str) -> Vec<Work<A>> {
         for mut open in self.open.take().into_values() {
@@ -243,7 +262,13 @@ impl<A: ActorModule> Dispatcher<A> {
     fn work(&self, work: Work<A>, actor: &mut A, ctx: &mut Context<A>) {
         match work {
             Work::Restored => self.restored(),
-            Work::Call(..) | Work::Woken(_) | Work::Changed | Work::TimersStored(_) | Work::End
+            Work::Call(..)
+            | Work::Woken(_)
+            | Work::Changed
+            | Work::Checked(_)
+            | Work::RolledBack(..)
+            | Work::TimersStored(_)
+            | Work::End
                 if self.restoring.get() > 0 =>
             {
                 self.put_off.borrow_mut().push_back(work);
@@ -254,9 +279,9 @@ impl<A: ActorModule> Dispatcher<A> {
             Work::Call(head, awaited) => self.call(head, awaited, actor, ctx),
             Work::Woken(number) => self.resume(number, actor, ctx),
             Work::News(news) => self.take_news(news, actor),
-            Work::Changed => {
-                self.inbox.take_changed().into_iter().for_each(|key| self.commit_unasked(&key, actor))
-            }
+            Work::Changed => self.check_next_change(actor),
+            Work::Checked(check) => self.end_check(check, actor),
+            Work::RolledBack(key, error) => actor.rolled_back(&key, &error, ctx),
             Work::Notice(Notice::Held) => {}
             Work::Notice(Notice::Sending) => actor.handoff_starting(ctx),
             Work::Notice(Notice::Staying) => actor.handoff_cancelled(ctx),
@@ -270,12 +295,25 @@ impl<A: ActorModule> Dispatcher<A> {
     }
 
     fn end_if_idle(&self, actor: &mut A, ctx: &mut Context<A>) {
-        if self.is_ending.get() && self.open.borrow().is_empty() && self.put_off.borrow().is_empty() {
-            if self.is_gone.take() {
-                actor.delete();
-            }
-            ctx.terminate();
+        let is_idle = || {
+            self.open.borrow().is_empty()
+                && self.put_off.borrow().is_empty()
+                && (self.checks.get(), self.restoring.get()) == (0, 0)
+        };
+        if !self.is_ending.get() || !is_idle() {
+            return;
         }
+
+        // If actix called this hook, nothing could read the actor's entries afterwards.
+        self.has_stopped.set(true);
+        actor.stopped(ctx);
+        self.take_last_changes(actor);
+        if self.is_gone.take() {
+            actor.delete();
+        }
+
+        // No interval or message may run before the supervisor has dropped the actor.
+        ctx.wait(actix::fut::wrap_future(std::future::pending()));
     }
 
     fn call(
@@ -288,6 +326,10 @@ impl<A: ActorModule> Dispatcher<A> {
         if awaited.is_expired() {
             self.node().telemetry.requests_expired.increment();
             return awaited.refuse(Refusal::Expired);
+        }
+
+        if self.is_ending.get() && self.node().modules.actors.are_stopping() {
+            return awaited.refuse(Refusal::Stopping);
         }
 
         if let Some(why) = self.why_unreadable(&head.key, head.mode) {

@@ -1,12 +1,12 @@
 //! The life of the actor beside a vnode: it is created, gets the vnode's entries, runs, and ends with the vnode. If it
 //! panics or stops by itself, the vnode ends too, so the vnode master starts both again.
 
-use super::dispatcher::{Dispatcher, REPLY_WITHIN};
+use super::dispatcher::{Check, Dispatcher, REPLY_WITHIN};
 use super::{ActorModule, Hosted, OfActor, VnodeHandle};
 use crate::context::actor_health::{ActorRun, End};
 use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
-use crate::request::Service;
-use actix::{AsyncContext, Context};
+use crate::request::{CallError, Service};
+use actix::{ActorContext, AsyncContext, Context};
 use futures_util::FutureExt;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
@@ -27,6 +27,7 @@ use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -45,6 +46,10 @@ pub(super) enum Work<A: ActorModule> {
     News(Vec<EntryUpdate>),
     /// Keys in [`Inbox::changed`].
     Changed,
+    /// A majority has been read for one of them.
+    Checked(Check),
+    /// The changes of one of them have been rolled back.
+    RolledBack(String, CallError),
     /// The actor has been sent the entries again whose changes have lost against later ones.
     Restored,
     /// The vnode has these timers now.
@@ -70,8 +75,17 @@ impl<A: ActorModule> Inbox<A> {
     pub(super) fn post(&self, work: Work<A>) {
         self.run.posted.fetch_add(1, Ordering::Relaxed);
         if let Err(unsent) = self.work.send(work) {
-            refuse(unsent.0);
+            self.refuse(unsent.0);
         }
+    }
+
+    fn refuse(&self, work: Work<A>) {
+        let Work::Call(_, awaited) = work else { return };
+        awaited.refuse(if self.place.service.node.modules.actors.are_stopping() {
+            Refusal::Stopping
+        } else {
+            Refusal::Unavailable("the actor has ended, and is started again".to_owned())
+        });
     }
 
     pub(super) fn note_changed(&self, key: &str) {
@@ -95,6 +109,10 @@ impl<A: ActorModule> Inbox<A> {
         }
         key
     }
+
+    pub(super) fn take_all_changed(&self) -> BTreeSet<String> {
+        std::mem::take(&mut locked(&self.changed))
+    }
 }
 
 /// Tells the actor when a commit has run, and the actor has been sent what that has changed.
@@ -103,12 +121,6 @@ pub(super) struct AfterCommit<A: ActorModule>(pub(super) Arc<Inbox<A>>, pub(supe
 impl<A: ActorModule> Drop for AfterCommit<A> {
     fn drop(&mut self) {
         self.1.drain(..).for_each(|work| self.0.post(work));
-    }
-}
-
-fn refuse<A: ActorModule>(work: Work<A>) {
-    if let Work::Call(_, awaited) = work {
-        awaited.refuse(Refusal::Unavailable("the actor has ended, and is started again".to_owned()));
     }
 }
 
@@ -261,11 +273,19 @@ async fn live<A: ActorModule>(
         let mut context = Context::new();
         context.spawn(dispatcher.clone().dispatch_loop());
         let running = running.insert(context.into_future(actor));
-        std::future::poll_fn(|task| dispatcher.poll_marked(|| running.poll_unpin(task))).await;
+        std::future::poll_fn(|task| {
+            let polled = dispatcher.poll_marked(|| running.poll_unpin(task));
+            if dispatcher.has_stopped() { Poll::Ready(()) } else { polled }
+        })
+        .await;
         Ok::<_, String>(())
     };
     let overdue = async {
-        let _ = dismissed.await;
+        tokio::select! {
+            biased;
+            _ = dismissed => {}
+            () = inbox.run.node_stops.notified() => inbox.post(Work::End),
+        }
         tokio::time::sleep(REPLY_WITHIN).await;
     };
     let why = tokio::select! {
@@ -278,15 +298,22 @@ async fn live<A: ActorModule>(
         () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
     };
 
-    let (node, is_dismissed) = (dispatcher.node(), inbox.is_dismissed.load(Ordering::Relaxed));
+    let node = dispatcher.node();
+    let is_dismissed = inbox.is_dismissed.load(Ordering::Relaxed) || node.modules.actors.are_stopping();
     let end = match () {
         () if is_dismissed => End::Dismissed,
         () if dispatcher.has_open_calls() => End::InCall,
         () => End::ByItself(&why),
     };
-    node.modules.actors.note_end((A::SERVICE, inbox.place.partition), &inbox.run, end, node.clock.moment());
+    dispatcher.close(&why).into_iter().for_each(|work| inbox.refuse(work));
 
-    dispatcher.close(&why).into_iter().for_each(refuse);
+    if let Some(running) = running.as_mut().filter(|_| dispatcher.has_stopped()) {
+        // Otherwise dropping it would call `stopped` again.
+        running.ctx().terminate();
+    }
+    dispatcher.store_last_changes().await;
+
+    node.modules.actors.note_end((A::SERVICE, inbox.place.partition), &inbox.run, end, node.clock.moment());
     if !is_dismissed {
         inbox.place.tell(EntriesCommand::Panicked(why));
     }

@@ -1,13 +1,14 @@
 //! Whether the actors of this node work. Their supervisors count messages and report failures, and this module decides
-//! when an actor has started, is stuck, or is in a crash loop.
+//! when an actor has started, is stuck, or is in a crash loop. It also stops them before the node.
 
 use ringwork_core::ids::Partition;
 use ringwork_platform::locks::locked;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// An actor has started once it has run this long. That covers the first ticks of most intervals.
 const PROBATION: Duration = Duration::from_secs(3);
@@ -15,6 +16,9 @@ const PROBATION: Duration = Duration::from_secs(3);
 const SHORT_RUN: Duration = Duration::from_secs(60);
 /// Requests wait ten seconds by default.
 const STUCK_AFTER: Duration = Duration::from_secs(8);
+/// How long a node that stops waits for its actors, and how often it looks at them.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
+const STOP_POLL: Duration = Duration::from_millis(2);
 
 /// The counters of one run of an actor.
 #[derive(Default)]
@@ -23,6 +27,7 @@ pub(crate) struct ActorRun {
     pub(crate) taken: AtomicU64,
     /// When it had got its entries.
     pub(crate) begun_at: OnceLock<Moment>,
+    pub(crate) node_stops: Notify,
 }
 
 /// How a run has ended.
@@ -79,9 +84,9 @@ impl Actor {
     }
 }
 
-/// The actors by module and partition.
+/// The actors by module and partition, and whether the node has told them to stop.
 #[derive(Default)]
-pub(crate) struct ActorHealth(Mutex<BTreeMap<&'static str, BTreeMap<Partition, Actor>>>);
+pub(crate) struct ActorHealth(Mutex<BTreeMap<&'static str, BTreeMap<Partition, Actor>>>, AtomicBool);
 
 impl ActorHealth {
     /// Records that a module has an actor for each of its partitions.
@@ -91,6 +96,10 @@ impl ActorHealth {
 
     pub(crate) fn note_start(&self, module: &'static str, partition: Partition, run: Arc<ActorRun>) {
         let mut all = locked(&self.0);
+        if self.are_stopping() {
+            run.node_stops.notify_one();
+        }
+
         let actor = all.entry(module).or_default().entry(partition).or_default();
         (actor.run, actor.stall) = (Some(run), None);
     }
@@ -117,6 +126,33 @@ impl ActorHealth {
         {
             actor.failure =
                 Some(Failure { why: why.to_owned(), run_for, is_repeated: actor.failure.is_some() });
+        }
+    }
+
+    pub(crate) fn are_stopping(&self) -> bool {
+        self.1.load(Ordering::Relaxed)
+    }
+
+    /// Stops all actors while the node can still replicate their last changes. Only the first call waits.
+    pub(crate) async fn stop(&self, patience: Duration) {
+        let running = || {
+            let all = locked(&self.0);
+            Vec::from_iter(all.values().flat_map(BTreeMap::values).filter_map(|actor| actor.run.clone()))
+        };
+        if self.1.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        running().iter().for_each(|run| run.node_stops.notify_one());
+
+        let patience = patience.min(STOP_WITHIN);
+        let all_ended = async {
+            while !running().is_empty() {
+                tokio::time::sleep(STOP_POLL).await;
+            }
+        };
+        if tokio::time::timeout(patience, all_ended).await.is_err() {
+            let count = running().len();
+            tracing::warn!(count, "actors have not stopped in {patience:?}; their last changes may be lost");
         }
     }
 
@@ -151,7 +187,12 @@ mod tests {
     const HELD: [Partition; 1] = [Partition(0)];
 
     fn start(health: &ActorHealth, seconds: u64, taken: u64) -> Arc<ActorRun> {
-        let run = Arc::new(ActorRun { posted: 1.into(), taken: taken.into(), begun_at: AT(seconds).into() });
+        let run = Arc::new(ActorRun {
+            posted: 1.into(),
+            taken: taken.into(),
+            begun_at: AT(seconds).into(),
+            ..ActorRun::default()
+        });
         health.note_start("lists", HELD[0], run.clone());
         run
     }

@@ -135,6 +135,12 @@ impl Modules {
         locked(&self.backlog_checks).push(Box::new(check));
     }
 
+    /// Stops the actors of all actor modules, and stores their last changes. The node must still take requests.
+    #[doc(hidden)]
+    pub async fn stop_actors(&self, patience: Duration) {
+        self.actors.stop(patience).await;
+    }
+
     pub(crate) fn backlog(&self) -> Option<String> {
         locked(&self.backlog_checks).iter().find_map(|check| check())
     }

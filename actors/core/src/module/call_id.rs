@@ -36,6 +36,12 @@ impl CallId {
         if self > other { self } else { Self { time: other.time.successor(), ..self } }
     }
 
+    /// The least id after this one.
+    pub(crate) fn next(self) -> Self {
+        let later = Self { time: self.time.successor(), origin: 0 };
+        self.origin.checked_add(1).map_or(later, |origin| Self { origin, ..self })
+    }
+
     pub(crate) fn at(self, time: HybridTime) -> Self {
         Self { time, ..self }
     }

@@ -15,6 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Wake, Waker};
 
+/// In place of the number of a call, for a key whose changes without a call are being checked.
+const NO_CALL: u64 = 0;
+
 /// The rest of a handler.
 pub(super) struct SuspendedHandler<A: ActorModule> {
     called: Called,
@@ -41,7 +44,7 @@ impl<A: ActorModule> Wake for Alarm<A> {
     }
 }
 
-/// A key that an open call has to itself, and what waits for it. The vnode limits the calls and the news.
+/// A key that an open call or a check has to itself, and what waits for it. The vnode limits the calls and the news.
 pub(super) struct Hold<A: ActorModule> {
     number: u64,
     /// Whether the call has changed anything. For a large key that is only checked when something else needs the key.
@@ -135,7 +138,19 @@ impl<A: ActorModule> Dispatcher<A> {
         }
     }
 
-    /// Whether an open call has changes of this key.
+    pub(super) fn hold_for_check(&self, key: &Blob) {
+        let hold = Hold {
+            number: NO_CALL,
+            is_confirmed: true,
+            work: Vec::new(),
+            news: Vec::new(),
+            is_changed: false,
+        };
+        let earlier = self.holds.borrow_mut().insert(key.clone(), hold);
+        debug_assert!(earlier.is_none());
+    }
+
+    /// Whether an open call has changes of this key, or it is being checked.
     pub(super) fn is_held(&self, key: &Blob, actor: &mut A) -> bool {
         let mut holds = self.holds.borrow_mut();
         let Some(hold) = holds.get_mut(key) else { return false };
@@ -160,15 +175,16 @@ impl<A: ActorModule> Dispatcher<A> {
         // What the actor has changed by itself does not belong to this call.
         let text = String::from_utf8_lossy(key);
         if self.inbox.take_if_changed(&text) {
-            self.commit_unasked(&text, actor);
+            self.check_change(&text, actor);
         }
         !self.is_held(key, actor) && self.restoring.get() == 0
     }
 
-    /// A held key that a message to all partitions would read.
+    /// A held key that a message to all partitions would read. It does not wait for checks, which may never pause.
     pub(super) fn held_in(&self, group: Partition, actor: &mut A) -> Option<Blob> {
         let size = self.node().ring.load().size();
-        let keys = Vec::from_iter(self.holds.borrow().keys().cloned());
+        let of_call = |(key, hold): (&Blob, &Hold<A>)| (hold.number != NO_CALL).then(|| key.clone());
+        let keys = Vec::from_iter(self.holds.borrow().iter().filter_map(of_call));
         keys.into_iter()
             .find(|key| size.partition_of(&KeyHash::of(A::SERVICE, key)) == group && self.is_held(key, actor))
     }
@@ -181,7 +197,7 @@ impl<A: ActorModule> Dispatcher<A> {
         }
     }
 
-    fn release(&self, key: &Blob, actor: &mut A) {
+    pub(super) fn release(&self, key: &Blob, actor: &mut A) {
         let Some(Hold { work, news, is_changed, .. }) = self.holds.borrow_mut().remove(key) else { return };
         if is_changed {
             self.inbox.note_changed(&String::from_utf8_lossy(key));

@@ -6,52 +6,22 @@ use crate::actor::call::Changes;
 use crate::actor::encoding;
 use crate::actor::supervision::{AfterCommit, Work};
 use crate::actor::{ActorModule, Entries};
-use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::knobs;
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
-use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::{
-    Answer, CallHead, Change, EntriesCommand, Entry, Handled, Mode, Stored, Writer,
-};
+use ringwork_core::module::entries::{Change, EntriesCommand, Entry, Handled, Mode, Stored, Writer};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::prefix_of;
 use ringwork_core::wire::blob::Blob;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The largest encoded entry.
 const ENTRY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An encoded id, and the actor's encoded value.
-type EncodedEntry = (Vec<u8>, Option<Blob>);
+pub(super) type EncodedEntry = (Vec<u8>, Option<Blob>);
 
 impl<A: ActorModule> Dispatcher<A> {
-    /// Stores what the actor has changed without a call.
-    pub(super) fn commit_unasked(&self, key: &str, actor: &mut A) {
-        let bytes = Blob::from(key.as_bytes());
-        if self.is_held(&bytes, actor) {
-            self.holds.borrow_mut().entry(bytes).and_modify(|hold| hold.is_changed = true);
-            return;
-        }
-
-        let id = CallId::of(self.node().stamp_above(HybridTime::default()));
-        let shared =
-            Arc::new(self.share(&CallHead::new(key.as_bytes(), Default::default(), Mode::First, id, 0)));
-        let answer = Answer::new(self.inbox.place.partition, Handled::Unknown);
-        self.commit(
-            Open {
-                shared,
-                mode: Mode::First,
-                answer,
-                awaited: self.inbox.place.unasked(),
-                measurement: None,
-            },
-            Handled::Done(Blob::default()),
-            actor,
-        );
-    }
-
     /// Has the vnode store what a call has changed, and reply.
     pub(super) fn commit(&self, open: Open<A>, handled: Handled, actor: &mut A) {
         let Open { shared, mode, mut answer, mut awaited, .. } = open;
@@ -124,7 +94,7 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// The entries with the `named` ids, and the others of the key that have changed. Of a large key the others are
     /// only read if none is named. Also returns why one of them cannot be stored.
-    fn find_changes(
+    pub(super) fn find_changes(
         &self,
         key: &[u8],
         mut named: Vec<Vec<u8>>,
@@ -176,19 +146,25 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// Takes back the changes of a call, and replies. The vnode sends the actor the entries as they were.
     fn undo(&self, Open { shared, mode, answer, awaited, .. }: Open<A>, actor: &mut A) {
-        let text = String::from_utf8_lossy(&shared.key);
+        let restore = self.take_back(&shared.key, actor);
+        let commit = EntriesCommand::Commit { items: Vec::new(), restore, mode, is_forwarded: false, answer };
+        awaited.with_guard(AfterCommit(self.inbox.clone(), vec![Work::Restored])).finish(commit);
+    }
+
+    /// Drops the changed entries of a key. Returns those that a commit must restore, before [`Work::Restored`].
+    pub(super) fn take_back(&self, key: &[u8], actor: &mut A) -> Vec<Blob> {
+        let text = String::from_utf8_lossy(key);
         let mut restore = Vec::<Blob>::new();
-        for (id, _) in self.find_changes(&shared.key, Vec::new(), actor).0 {
+        for (id, _) in self.find_changes(key, Vec::new(), actor).0 {
             decode_id::<A>(&id).iter().for_each(|id| actor.entries().drop_entry(&text, id));
-            if self.versions.borrow().differs(&shared.key, &id, None) {
-                restore.push([prefix_of(&shared.key), id].concat().into());
+            if self.versions.borrow().differs(key, &id, None) {
+                restore.push([prefix_of(key), id].concat().into());
             }
         }
 
         self.undone.borrow_mut().extend(restore.iter().cloned());
         self.restoring.set(self.restoring.get() + 1);
-        let commit = EntriesCommand::Commit { items: Vec::new(), restore, mode, is_forwarded: false, answer };
-        awaited.with_guard(AfterCommit(self.inbox.clone(), vec![Work::Restored])).finish(commit);
+        restore
     }
 
     /// Runs a part of a handler. If the message is a read and has changed an entry, that is undone, and the error is

@@ -13,6 +13,15 @@ use std::sync::atomic::Ordering;
 impl<A: ActorModule> Dispatcher<A> {
     pub(super) fn take_news(&self, news: Vec<EntryUpdate>, actor: &mut A) {
         for news in news {
+            // A change without a call has to be checked first, or the actor would lose a part of it and not be told.
+            if let EntryUpdate::Entry(entry) = &news
+                && self.restoring.get() == 0
+                && let key = String::from_utf8_lossy(entry.key())
+                && self.inbox.take_if_changed(&key)
+            {
+                self.check_change(&key, actor);
+            }
+
             // It could replace a change of an open call, whose other changes would then be stored without it.
             if let EntryUpdate::Entry(entry) = &news
                 && !self.holds.borrow().is_empty()

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The most that entries are dated back: the default time limit of a call.
-const DATED_BACK_MS_MAX: u64 = 10_000;
+pub(super) const DATED_BACK_MS_MAX: u64 = 10_000;
 
 /// Which replicas handle a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

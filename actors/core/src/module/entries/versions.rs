@@ -3,6 +3,7 @@
 //! changed, which version they get, and which news the actor takes.
 
 use super::EntryModule;
+use super::protocol::DATED_BACK_MS_MAX;
 use super::stored::Entry;
 use crate::clock::hybrid::HybridTime;
 use crate::knobs;
@@ -71,13 +72,25 @@ pub struct Writer {
     call: CallId,
     is_alone: bool,
     names_entries: bool,
+    /// For a change without a call: the version of entries that have no later one.
+    floor: Option<CallId>,
 }
 
 impl Writer {
     /// `is_alone`: the call runs only at this replica, so its writes are ordered after all versions here.
     /// `names_entries`: the call has declared which entries it writes.
     pub fn new(call: CallId, is_alone: bool, names_entries: bool) -> Self {
-        Self { call, is_alone, names_entries }
+        Self { call, is_alone, names_entries, floor: None }
+    }
+
+    /// For what an actor has changed without a call. Its versions are as low as possible, so that unseen writes win:
+    /// all of them, or those that were under way if a majority has been read (`is_checked`).
+    #[doc(hidden)]
+    pub fn without_call(now: CallId, is_checked: bool) -> Self {
+        // A call that is under way may have been dated back, too.
+        let earliest = HybridTime::at_ms(now.time().milliseconds().saturating_sub(2 * DATED_BACK_MS_MAX));
+        let floor = if is_checked { CallId::default().at(earliest) } else { CallId::default().next() };
+        Self { floor: Some(floor), ..Self::new(now, true, false) }
     }
 }
 
@@ -174,6 +187,25 @@ impl<M: EntryModule> Versions<M> {
         self.entries.get(&*prefixed(key, id)).map_or(0, |version| version.hash) != hash_of(value)
     }
 
+    /// Whether another replica's version of an entry forbids the actor's change of it without a call. `is_differing`
+    /// says that not all replicas have that version, and `removes` that the change is a removal.
+    #[doc(hidden)]
+    pub fn conflicts(&self, theirs: &Entry, is_differing: bool, removes: bool, writer: Writer) -> bool {
+        let Some(ours) = self.entries.get(&*theirs.stored_key()) else {
+            // An old tombstone may have expired here already.
+            return theirs.value.is_some() || Some(theirs.written()) >= writer.floor;
+        };
+
+        match theirs.rank().cmp(&(ours.replaced, !ours.is_removed)) {
+            std::cmp::Ordering::Less => false,
+            std::cmp::Ordering::Greater => theirs.value.is_some() || !removes,
+            // A removal also ends the parts of a joined value that have not arrived here.
+            std::cmp::Ordering::Equal => {
+                M::JOIN.is_some() && removes && (is_differing || theirs.written() != ours.written)
+            }
+        }
+    }
+
     /// Records the actor's value after a call; `None` if that is no change.
     pub fn change(
         &mut self,
@@ -181,7 +213,7 @@ impl<M: EntryModule> Versions<M> {
         value: Option<Blob>,
         writer: Writer,
     ) -> Option<Change> {
-        let Writer { call, is_alone, names_entries } = writer;
+        let Writer { call, is_alone, names_entries, floor } = writer;
         let hash = hash_of(value.as_deref());
         let is_removed = value.is_none();
         let place = self.entries.entry(InlineKey::from_slice(&prefixed(key, id)));
@@ -195,8 +227,11 @@ impl<M: EntryModule> Versions<M> {
             return None;
         }
 
-        let written = before.map_or(call, |before| call.above(before.written));
         let is_joined = M::JOIN.is_some() && !is_removed;
+        let written = match floor.filter(|_| !is_joined) {
+            Some(floor) => before.map_or(floor, |before| floor.max(before.written.next())),
+            None => before.map_or(call, |before| call.above(before.written)),
+        };
         let replaced =
             if is_joined { before.map(|before| before.replaced).unwrap_or_default() } else { written };
         let changed = is_joined.then_some(written);
