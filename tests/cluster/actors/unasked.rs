@@ -360,6 +360,30 @@ fn calls_get_their_turn_at_a_key_that_changes_all_the_time() {
     });
 }
 
+#[test]
+fn replicas_that_change_an_entry_at_the_same_time_agree_in_the_end() {
+    simulate(async {
+        let cluster = Cluster::<false>::of(3).await;
+        let [first, second, third] = cluster.replicas();
+        cluster.set(0, 1, 0).await;
+
+        // The delays decide which replica hears of the other's value before it has stored its own.
+        for round in 0..100 {
+            cluster.tick(first, |numbers| *numbers.get_mut(&1).unwrap() += 1).await;
+            sleep(Duration::from_millis(round % 10)).await;
+            cluster.tick(second, |numbers| *numbers.get_mut(&1).unwrap() += 2).await;
+            cluster.tick(third, |numbers| *numbers.get_mut(&1).unwrap() += 3).await;
+            sleep(Duration::from_secs(1)).await;
+
+            let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
+            for node in 0..3 {
+                let own = cluster.table(node).at(KEY).quorum(one).send(Show).await.unwrap();
+                assert_eq!(own, cluster.shown(KEY).await);
+            }
+        }
+    });
+}
+
 async fn restart_with_buffers<const JOINS: bool>(count: usize) {
     let mut cluster = Cluster::<JOINS>::of(count).await;
 

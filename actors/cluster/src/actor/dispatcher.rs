@@ -82,6 +82,8 @@ pub(super) struct Dispatcher<A: ActorModule> {
     /// The number of keys whose changes without a call are being checked, and whether further ones wait for that.
     checks: Cell<usize>,
     are_changes_queued: Cell<bool>,
+    /// The key that has left that queue last.
+    last_checked: Cell<String>,
     last_changes: RefCell<Vec<LastChanges>>,
     is_gone: Cell<bool>,
     is_ending: Cell<bool>,
@@ -189,6 +191,7 @@ impl<A: ActorModule> Dispatcher<A> {
             timers_put_off,
             checks: Cell::default(),
             are_changes_queued: Cell::default(),
+            last_checked: Cell::default(),
             last_changes: RefCell::default(),
             is_gone,
             is_ending,
@@ -349,7 +352,10 @@ impl<A: ActorModule> Dispatcher<A> {
         if matches!(head.mode, Mode::Read | Mode::Digest) {
             (answer.digest, answer.latest) = self.versions.borrow_mut().digest(&head.key);
         }
-        if !self.versions.borrow().has(&head.needs) {
+        // Digests pass a lock, behind which this replica may have acknowledged writes that the actor has not got.
+        let is_behind = head.mode == Mode::Digest
+            && self.holds.borrow().get(&head.key).is_some_and(|hold| !hold.news.is_empty());
+        if is_behind || !self.versions.borrow().has(&head.needs) {
             answer.handled = Handled::Differs;
         }
         if head.mode == Mode::Digest || answer.handled == Handled::Differs {

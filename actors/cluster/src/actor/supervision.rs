@@ -100,10 +100,11 @@ impl<A: ActorModule> Inbox<A> {
         locked(&self.changed).remove(key)
     }
 
-    /// Takes the next changed key. The others wait for another turn.
-    pub(super) fn take_changed(&self) -> Option<String> {
+    /// Takes the changed keys round-robin, because they may change again at once. The others wait for another turn.
+    pub(super) fn take_changed_after(&self, last: &str) -> Option<String> {
         let mut changed = locked(&self.changed);
-        let key = changed.pop_first();
+        let later = changed.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).next().cloned();
+        let key = later.and_then(|key| changed.take(&key)).or_else(|| changed.pop_first());
         if !changed.is_empty() {
             self.post(Work::Changed);
         }
@@ -318,6 +319,10 @@ async fn live<A: ActorModule>(
         inbox.place.tell(EntriesCommand::Panicked(why));
     }
     let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, dispatcher))));
+
+    if let Some(key) = inbox.take_all_changed().first() {
+        tracing::error!(service = A::SERVICE, key, "the actor has ended before its change was stored");
+    }
 }
 
 /// Gives a new actor the entries of its vnode. They are read on the worker pool.

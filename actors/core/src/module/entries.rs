@@ -124,7 +124,10 @@ impl<M: EntryModule> OfEntries<M> {
             Some(before) => {
                 let after = before.clone().join(item.clone());
                 let merged = before.judge(&item, &after);
-                let is_unmixed = after == item;
+                // An actor that is still to hear of the other value would take it for the winner.
+                let is_tie =
+                    before.entry().zip(item.entry()).is_some_and(|(one, other)| one.ties::<M>(other));
+                let is_unmixed = after == item && !is_tie;
                 (after, merged, is_unmixed)
             }
         };

@@ -5,7 +5,7 @@ use super::{Dispatcher, decode_id};
 use crate::actor::encoding;
 use crate::actor::{ActorModule, Entries};
 use ringwork_core::module::entries::{Entry, EntryUpdate, Mode};
-use ringwork_core::module::item::type_name;
+use ringwork_core::module::item::{prefix_of, type_name};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::blob::Blob;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ impl<A: ActorModule> Dispatcher<A> {
         for news in news {
             // A change without a call has to be checked first, or the actor would lose a part of it and not be told.
             if let EntryUpdate::Entry(entry) = &news
-                && self.restoring.get() == 0
+                && !self.is_being_restored(entry.key())
                 && let key = String::from_utf8_lossy(entry.key())
                 && self.inbox.take_if_changed(&key)
             {
@@ -115,6 +115,13 @@ impl<A: ActorModule> Dispatcher<A> {
             A::SERVICE,
             type_name::<A::Entry>()
         ))
+    }
+
+    fn is_being_restored(&self, key: &[u8]) -> bool {
+        let undone = self.undone.borrow();
+        let is_of_key =
+            |prefix: Blob| undone.range(&prefix..).next().is_some_and(|next| next.starts_with(&prefix));
+        !undone.is_empty() && is_of_key(prefix_of(key).into())
     }
 
     /// A commit that restores entries has run. If some are still missing after the last one, the actor is restarted.

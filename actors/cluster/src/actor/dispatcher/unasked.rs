@@ -57,7 +57,10 @@ impl<A: ActorModule> Dispatcher<A> {
             return self.are_changes_queued.set(true);
         }
 
-        self.inbox.take_changed().into_iter().for_each(|key| self.check_change(&key, actor));
+        if let Some(key) = self.inbox.take_changed_after(&self.last_checked.take()) {
+            self.check_change(&key, actor);
+            self.last_checked.set(key);
+        }
     }
 
     /// Begins to store what the actor has changed in a key.
@@ -190,10 +193,10 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// Copies the changes of an actor that has stopped.
     pub(super) fn take_last_changes(&self, actor: &mut A) {
-        let changes = self.inbox.take_all_changed().into_iter().map(|key| {
+        let changes = self.inbox.take_all_changed().into_iter().filter_map(|key| {
             let key = Blob::from(key.as_bytes());
-            let found = self.find_changes(&key, Vec::new(), actor);
-            LastChanges(key, found)
+            let (found, wrong) = self.find_changes(&key, Vec::new(), actor);
+            (!found.is_empty()).then_some(LastChanges(key, (found, wrong)))
         });
         self.last_changes.replace(changes.collect());
     }
@@ -217,10 +220,5 @@ impl<A: ActorModule> Dispatcher<A> {
             }
         };
         stream::iter(self.last_changes.take()).for_each_concurrent(CHECKS_MAX, &store).await;
-
-        // No actor is left to find these.
-        if let Some(key) = self.inbox.take_all_changed().first() {
-            tracing::error!(service = A::SERVICE, key, "the actor has ended before its change was stored");
-        }
     }
 }

@@ -68,6 +68,11 @@ impl Entry {
         (self.replaced, self.value.is_some())
     }
 
+    /// Whether two replicas have given different values the same version, as changes without a call can.
+    pub(super) fn ties<M: EntryModule>(&self, other: &Self) -> bool {
+        M::JOIN.is_none() && self.rank() == other.rank() && self.value != other.value
+    }
+
     /// The version after this one with the value of a backup.
     fn recovered<M: EntryModule>(&self, value: Option<&Blob>, goal: Goal) -> Self {
         // After an undelete the removal stays the last replacement, so a call at the same time is not lost.

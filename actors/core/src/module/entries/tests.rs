@@ -73,6 +73,22 @@ fn changes_follow_a_call_that_may_touch_any_entry() {
 }
 
 #[test]
+fn changes_without_a_call_lose_against_the_very_next_call() {
+    let now = call(HybridTime::at_ms(3_600_000).0);
+    for is_checked in [false, true] {
+        let mut here = Versions::<Plain<false>>::default();
+        written(&mut here, Some("old"), 1);
+
+        for value in ["a", "b", "c"] {
+            let writer = Writer::without_call(now, is_checked);
+            let change = here.change((&"ann".into(), b"1"), Some(value.into()), writer);
+            let Some(Change::Written(entry)) = change else { panic!() };
+            assert!(call(1) < entry.written() && entry.written() < call(2));
+        }
+    }
+}
+
+#[test]
 fn old_news_do_not_undo_a_change() {
     let mut versions = Versions::<Plain<false>>::default();
     let old = written(&mut versions, Some("old"), 1);

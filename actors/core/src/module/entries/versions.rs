@@ -72,7 +72,7 @@ pub struct Writer {
     call: CallId,
     is_alone: bool,
     names_entries: bool,
-    /// For a change without a call: the version of entries that have no later one.
+    /// For a change without a call: the least version of a removal or a new entry.
     floor: Option<CallId>,
 }
 
@@ -83,8 +83,8 @@ impl Writer {
         Self { call, is_alone, names_entries, floor: None }
     }
 
-    /// For what an actor has changed without a call. Its versions are as low as possible, so that unseen writes win:
-    /// all of them, or those that were under way if a majority has been read (`is_checked`).
+    /// For what an actor has changed without a call. Its versions are as low as possible, so that unseen writes win,
+    /// unless they are joined. It may remove entries only if a majority has been read (`is_checked`).
     #[doc(hidden)]
     pub fn without_call(now: CallId, is_checked: bool) -> Self {
         // A call that is under way may have been dated back, too.
@@ -229,7 +229,9 @@ impl<M: EntryModule> Versions<M> {
 
         let is_joined = M::JOIN.is_some() && !is_removed;
         let written = match floor.filter(|_| !is_joined) {
-            Some(floor) => before.map_or(floor, |before| floor.max(before.written.next())),
+            // A tombstone expires by its version, so that must be recent.
+            Some(floor) if is_removed => before.map_or(floor, |before| floor.max(before.written.next())),
+            Some(floor) => before.map_or(floor, |before| before.written.next()),
             None => before.map_or(call, |before| call.above(before.written)),
         };
         let replaced =
