@@ -37,7 +37,7 @@ async fn fetch(url: String) -> String {
     format!("the page at {url}")
 }
 
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Subscription {
     seconds_left: u64,
 }
