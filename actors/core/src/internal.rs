@@ -46,7 +46,7 @@ pub mod features {
     /// Only in a greeting: a large message is exchanged before the connection is used.
     pub const HELLO_TRIES_LARGE: u64 = 1 << 14;
     /// Only in a greeting: the node with the higher id connects, because the other one has not managed to.
-    pub const HELLO_IS_REVERSED: u64 = 1 << 15;
+    pub const HELLO_IS_REVERSED: u64 = crate::wire::handshake::HELLO_IS_REVERSED;
     /// Only in the answer to a greeting that tries a large message: the node has connections to most members.
     pub const WELCOME_HAS_MAJORITY: u64 = 1 << 16;
 }

@@ -68,7 +68,7 @@ fn a_rollout_by_the_probe_stops_at_a_node_that_takes_no_writes() {
     let mut cluster = Cluster::start(3, &SETTINGS);
     wait_until("all pass the probe", || (0..3).all(|number| passes_probe(&cluster, number)));
     cluster.stop(2);
-    cluster.launches[2] = cluster.launches[2].clone().set(&["store.free_bytes_min=1000TiB"]);
+    cluster.launches[2] = cluster.launches[2].clone().set(&["store.free_bytes_min=16TiB"]);
     cluster.start_again(2);
 
     wait_until("the probe names the disk", || {

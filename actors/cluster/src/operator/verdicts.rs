@@ -306,7 +306,9 @@ impl Facts {
     /// These placements and quorums cannot do better, so they are no obstacles.
     pub(super) fn cost_of_stop(&self) -> Option<String> {
         let of_quorums = self.needing_all_replicas.as_ref().map(|keys| {
-            format!("the quorums of {keys} need every replica, so its requests fail or are degraded while a node is stopped")
+            format!(
+                "the quorums of {keys} need every replica, so its requests fail or are degraded while a node is stopped"
+            )
         });
         of_quorums.into_iter().chain(self.cost_of_placement()).reduce(|one, other| format!("{one}; {other}"))
     }

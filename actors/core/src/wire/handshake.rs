@@ -10,7 +10,6 @@ use super::frame::{self, FrameHeader, FrameKind};
 use super::{WireError, codec};
 use crate::advice::PROGRAM;
 use crate::ids::{Boot, ClusterId, NodeId};
-use crate::internal::features::HELLO_IS_REVERSED;
 use crate::limits::{HANDSHAKE_BYTES_MAX, NODE_NAME_BYTES_MAX, REASON_BYTES_MAX};
 use crate::ring::RingSize;
 use serde::{Deserialize, Serialize};
@@ -42,6 +41,8 @@ pub(crate) const FEATURE_LARGE_CLUSTERS: u64 = 1 << 9;
 pub(crate) const FEATURE_CAUSES: u64 = 1 << 10;
 /// The other crates have it from `internal::features`.
 pub(crate) const FEATURE_TUNNELS: u64 = 1 << 11;
+/// The other crates have it from `internal::features`, which also has the bits before and after it.
+pub(crate) const HELLO_IS_REVERSED: u64 = 1 << 15;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS
