@@ -53,6 +53,7 @@ struct Table {
     vnode: VnodeHandle<Self>,
 }
 
+#[allow(clippy::disallowed_methods)] // an application's own interval, not the node's
 impl Actor for Table {
     type Context = Context<Self>;
 
