@@ -58,6 +58,11 @@ struct Show;
 #[rtype("bool")]
 struct Tick(fn(&mut Numbers));
 
+/// Gives each of these keys an entry without a call. Its reply is the number of keys that the actor has.
+#[derive(Message)]
+#[rtype("usize")]
+struct Fill(Vec<String>);
+
 impl<const JOINS: bool> Actor for Table<JOINS> {
     type Context = Context<Self>;
 
@@ -107,6 +112,18 @@ impl<const JOINS: bool> Handler<Tick> for Table<JOINS> {
         change(self.entries.entry(KEY.to_owned()).or_default());
         self.vnode.changed(KEY);
         self.vnode.is_first_for(KEY)
+    }
+}
+
+impl<const JOINS: bool> Handler<Fill> for Table<JOINS> {
+    type Result = usize;
+
+    fn handle(&mut self, Fill(keys): Fill, _: &mut Context<Self>) -> usize {
+        for key in keys {
+            self.vnode.changed(&key);
+            self.entries.insert(key, [(1, 1)].into());
+        }
+        self.entries.len()
     }
 }
 
@@ -332,6 +349,28 @@ fn a_large_change_is_stored_in_parts() {
         cluster.tick(first, sweep).await;
         assert_eq!(cluster.rolled_back().await, []);
         assert_eq!(cluster.shown(KEY).await.len(), 0);
+    });
+}
+
+#[test]
+fn more_keys_than_are_checked_at_a_time_are_all_stored() {
+    const KEYS: usize = 200;
+
+    simulate(async {
+        let cluster = Cluster::<false>::of(3).await;
+        let table = cluster.table(0);
+        let has_same_replicas =
+            |key: &String| table.preflist(key.as_bytes(), 3) == table.preflist(KEY.as_bytes(), 3);
+        let keys = (0..u32::MAX).map(|number| format!("k{number}")).filter(has_same_replicas);
+        let [first, second, _] = cluster
+            .replicas()
+            .map(|(node, entry)| cluster.seen.lock().unwrap().actors[&(node, entry.partition.0)].clone());
+
+        first.send(Fill(keys.take(KEYS).collect())).await.unwrap();
+        assert_eq!(cluster.rolled_back().await, []);
+
+        // A call would take its key out of the queue, so another replica's actor is asked directly.
+        assert_eq!(second.send(Fill(Vec::new())).await.unwrap(), KEYS);
     });
 }
 

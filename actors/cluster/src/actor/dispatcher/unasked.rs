@@ -209,9 +209,14 @@ impl<A: ActorModule> Dispatcher<A> {
         {
             Ok(items) => {
                 for part in items.chunks(TURN_ITEMS_MAX) {
-                    // This replica has it even if there is no quorum.
+                    // Without a quorum only this replica may have it, and a module in memory loses it with the node.
                     self.commit_part(part.to_vec());
-                    let _ = service.key(&key).merge_all(part.to_vec()).await;
+                    if let Err(error) = service.key(&key).merge_all(part.to_vec()).await {
+                        let key = &*String::from_utf8_lossy(&key);
+                        let text =
+                            "the last change of a stopped actor has reached no quorum, and may be lost";
+                        tracing::warn!(service = A::SERVICE, key, %error, "{text}");
+                    }
                 }
             }
             Err(Objection { error, .. }) => {
