@@ -274,6 +274,8 @@ def filled(volumes: Volumes) -> None:
     data, victim = begin(nodes, 64 * 1024), nodes[3]
     data.write_until(nodes, lambda: len(data.acknowledged["kv"]) >= volumes.size_mib * 2)
     victim.run("compact")
+    ballast = victim.data / "ballast"
+    ballast_bytes = ballast.stat().st_size
 
     # The disk fills under load, and whatever the node releases is taken again before each start.
     with ThreadPoolExecutor(1) as pool:
@@ -281,6 +283,8 @@ def filled(volumes: Volumes) -> None:
         data.write_until(nodes[:3], lambda: filling.done() and is_full(victim))
     for stop in (victim.kill, victim.stop):
         stop()
+        has_kept_room = stop == victim.kill or free_bytes(victim) < MIB or ballast.stat().st_size >= ballast_bytes
+        require(has_kept_room, "a node that stops leaves the space of its ballast to other programs")
         other = fill_to_the_last_byte(victim)
         victim.start()
     data.wait_for_reads([victim])

@@ -151,6 +151,9 @@ impl Upkeep {
         if let Err(error) = self.shared.replace_vanished_journal().and_then(flush) {
             tracing::warn!(%error, "cannot flush the store; the next start reads its journals");
         }
+
+        // No round follows, and another program could take what the flush has freed.
+        self.shared.writer.room.restore_ballast();
     }
 }
 
@@ -332,6 +335,7 @@ impl Rounds {
         let are_in_the_way = writer.room.figures().are_journals_in_the_way() && self.shared.holds_much();
         let freed = if are_in_the_way { self.shared.free_journals() } else { Ok(()) };
         let are_journals_stuck = matches!(freed, Err(StoreError::Full(_)));
+        self.restore_ballast_if(are_in_the_way);
         unless_full(freed)?;
 
         let postponed =
@@ -361,6 +365,7 @@ impl Rounds {
             self.shared.replace_vanished_journal()?;
             self.rewritten_in.insert(keyspace.slot, self.number);
             needed_bytes = needed_bytes.max(self.rewrite_if_room(keyspace)?);
+            self.restore_ballast_if(is_tight);
         }
         if needed_bytes > 0 {
             tracing::warn!(needed_bytes, "the disk has too little room to free the space of deleted data");
@@ -376,6 +381,13 @@ impl Rounds {
         let mut usage = locked(&self.shared.usage);
         (usage.compactions.1, usage.keyspaces_left) = (asked, 0);
         flushed
+    }
+
+    /// The rest of a round can take long. If the node crashed meanwhile, another program could take the freed space.
+    fn restore_ballast_if(&self, may_have_used_it: bool) {
+        if may_have_used_it {
+            self.shared.writer.room.restore_ballast();
+        }
     }
 
     fn flush_now_and_then(&mut self, is_quiet: bool) -> Result<(), StoreError> {
