@@ -230,6 +230,26 @@ fn a_member_gets_the_data_of_a_new_module_when_it_runs_it() {
     });
 }
 
+/// Its ring file still says that the others lack the module, because reports alone do not cause a new file.
+#[test]
+fn a_member_does_not_trust_the_stored_list_of_the_others_modules() {
+    let mut cluster = with_one_member_behind();
+    (0..4).for_each(|number| cluster.kill(number));
+    cluster.launches[3] = cluster.launches[3].clone().set(&["search.enabled=true"]);
+    cluster.spawn_again(3);
+    assert!(cluster.node_mut(3).wait_until_answers("/admin/repair").is_none());
+
+    wait_until("it has built its hash trees", || {
+        cluster.ask(3, "GET", "/admin/repair", "").json()["services"]["search"]["trees_ready"] == 4
+    });
+    let has_compared =
+        |cluster: &Cluster| cluster.node(3).log().contains("have been compared with the other replicas");
+    assert!(!has_compared(&cluster), "it has compared its replicas with members that are down");
+
+    (0..3).for_each(|number| cluster.spawn_again(number));
+    wait_until("it has compared its replicas", || has_compared(&cluster));
+}
+
 fn users() -> impl Iterator<Item = String> {
     (0..40).map(|number| format!("user{number}"))
 }

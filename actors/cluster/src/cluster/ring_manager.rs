@@ -352,16 +352,29 @@ impl RingManager {
         self.completeness_epoch = counted;
     }
 
+    fn view_of(&self, state: Arc<ClusterState>, incomplete: BTreeSet<Partition>) -> RingView {
+        let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
+
+        // After a start, the reports are those of the ring file. A member that is marked as down sends no newer one.
+        let is_outdated = |(node, report): &(&NodeId, &Report)| {
+            let generation = self.availability.get(node).map_or(0, |(generation, _)| *generation);
+            let is_waited_for =
+                **node != self.node.id && state.status(**node).is_some_and(Status::is_waited_for);
+            is_waited_for && (generation == 0 || generation >= passing::lives_of(report.boot).end)
+        };
+        let outdated = state.reports().iter().filter(is_outdated).map(|(node, _)| *node).collect();
+
+        RingView::new(self.node.id, state, &availability, incomplete)
+            .with_checked_services(self.node.checked_services.get())
+            .with_outdated_reports(outdated)
+    }
+
     /// Availability is not stored, so requests see changes at once, together with the state that is published.
     fn publish_availability(&self) {
         let before = self.node.ring.load_full();
-        let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
-        let state = before.state().clone();
         // A node must not be seen as up before the replicas that its return makes incomplete are seen as such.
         let incomplete = before.incomplete() | &self.incomplete();
-        let view = RingView::new(self.node.id, state, &availability, incomplete)
-            .with_checked_services(self.node.checked_services.get())
-            .after_doubts(before.completeness_epoch());
+        let view = self.view_of(before.state().clone(), incomplete).after_doubts(before.completeness_epoch());
         self.node.ring.store(Arc::new(view));
 
         self.release_requests(&before);
@@ -380,10 +393,7 @@ impl RingManager {
         self.node.completeness.maybe_hinted.store(Arc::new(self.completeness.in_doubt(&self.state)));
         let state = self.shared_state(before.state());
         self.stamped = Some((state.clone(), stamp));
-        let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
-        let view = RingView::new(me, state.clone(), &availability, incomplete)
-            .with_checked_services(self.node.checked_services.get())
-            .after_doubts(self.completeness_epoch);
+        let view = self.view_of(state.clone(), incomplete).after_doubts(self.completeness_epoch);
         if state.cluster() != before.state().cluster() {
             self.node.metadata.await_from(state.cluster());
         }

@@ -80,6 +80,8 @@ pub struct RingView {
     completeness_epoch: u64,
     /// See [`Self::with_checked_services`].
     checked_services: Option<BTreeSet<&'static str>>,
+    /// See [`Self::with_outdated_reports`].
+    outdated_reports: BTreeSet<NodeId>,
 }
 
 /// Whether a vnode may serve a request.
@@ -164,6 +166,7 @@ impl RingView {
             incomplete,
             completeness_epoch: 0,
             checked_services: None,
+            outdated_reports: BTreeSet::new(),
         }
     }
 
@@ -176,11 +179,19 @@ impl RingView {
         self
     }
 
-    /// Whether the program of a member lacks a service.
+    /// Names the members whose report may be from an earlier run, which may have had another program.
+    #[doc(hidden)]
+    pub fn with_outdated_reports(mut self, members: BTreeSet<NodeId>) -> Self {
+        self.outdated_reports = members;
+        self
+    }
+
+    /// Whether the program of a member is known to lack a service.
     #[doc(hidden)]
     pub fn lacks_in_program(&self, holder: NodeId, service: &str) -> bool {
         let is_unchecked = self.checked_services.as_ref().is_some_and(|checked| !checked.contains(service));
         is_unchecked
+            && !self.outdated_reports.contains(&holder)
             && self.state.reports().get(&holder).is_some_and(|report| !report.services.contains(service))
     }
 

@@ -25,6 +25,11 @@ const HINTED_WITHIN: Duration = Duration::from_secs(3);
 /// "Not yet" often holds only until the member has stored its state. Meanwhile no query can run here.
 const HINTED_PAUSES_MS: [u64; 4] = [20, 30, 50, 70];
 
+/// The generations that the failure detector announces during one run of a node.
+pub(super) fn lives_of(boot: Boot) -> std::ops::Range<u64> {
+    first_generation(boot)..first_generation(Boot(boot.0.saturating_add(1)))
+}
+
 impl RingManager {
     /// Passes on empty partitions that have a new owner at once. The others wait for a transfer.
     pub(super) fn pass_on_what_is_empty(&mut self) {
@@ -258,9 +263,8 @@ impl RingManager {
     /// as in an upgrade that adds a module, and its replicas of the others must not wait for that.
     pub(super) fn asks_for_all_its_services(&self, member: NodeId, generation: u64) -> bool {
         let view = self.node.ring.load();
-        let lives = |boot: Boot| first_generation(boot)..first_generation(Boot(boot.0.saturating_add(1)));
         let report =
-            view.state().reports().get(&member).filter(|report| lives(report.boot).contains(&generation));
+            view.state().reports().get(&member).filter(|report| lives_of(report.boot).contains(&generation));
         let is_checked =
             |service: &str| self.node.checked_services.get().is_none_or(|all| all.contains(service));
         // A service with a health check may be back already, and the report of that still on its way.
