@@ -68,7 +68,7 @@ pub use ringwork_entity::simulation;
 #[cfg(feature = "entities")]
 pub use ringwork_entity::{entities, entity};
 #[doc(inline)]
-pub use ringwork_node::{declare, modules, node, prelude, testing};
+pub use ringwork_node::{declare, modules, node, prelude, testing, vnode};
 #[doc(hidden)]
 pub use {
     compat::{cli, http, start},

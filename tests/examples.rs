@@ -24,6 +24,13 @@ mod notes;
 mod rate_limiter;
 #[path = "examples/registers.rs"]
 mod registers;
+#[path = "examples/subscriptions.rs"]
+mod subscriptions;
+#[path = "../examples/time_series.rs"]
+#[allow(dead_code)]
+mod time_series;
+#[path = "examples/upgrades.rs"]
+mod upgrades;
 
 /// The snippets of the manual.
 #[allow(dead_code)]
@@ -32,20 +39,28 @@ mod guides {
     mod actors;
     mod mapreduce;
     mod modules;
+    mod vnodes;
 }
 
 use bidders::Bidders;
 use chat_clients::Writers;
 use durable_chat::DurableChat;
 use durable_chat::memory_chat::{Append, Chat, Show};
+use futures_util::future::join;
+use futures_util::{StreamExt, stream};
 use job_queue::{Done, Job, Jobs};
 use rate_limiter::{RateLimiter, Take, Used};
 use registers::Register;
 use ringwork_core::module::item_module::OfItems;
+use ringwork_core::mutant::{Mutant, plant};
 use ringwork_core::prelude::*;
-use ringwork_runtime::request::CallError;
+use ringwork_core::routing::quorum::{Count, QuorumOptions};
+use ringwork_runtime::request::{CallError, Service};
+use ringwork_sim::internal::run_workload;
 use ringwork_sim::runs::scaled;
-use ringwork_sim::{Client, Workload, check_history, simulate};
+use ringwork_sim::workload::run_script;
+use ringwork_sim::world::World;
+use ringwork_sim::{Client, Workload, check_history, simulate, simulate_with};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -347,4 +362,59 @@ mod planted {
     fn a_message_lost_in_handoff_is_found() {
         simulate_with::<Writers>(Mutant::SkipHandoffData);
     }
+}
+
+#[test]
+fn an_interval_removes_no_renewed_subscription() {
+    simulate_with(subscriptions::factory(), 0..scaled(8, 100), || subscriptions::Renewals);
+    assert!(subscriptions::HOOKS.iter().all(|runs| runs.load(Ordering::Relaxed) > 0), "a hook has never run");
+}
+
+#[test]
+fn the_simulator_finds_an_interval_that_removes_a_renewed_subscription() {
+    plant(Some(Mutant::StoreUnchecked));
+    let run = |seed| run_workload(subscriptions::factory(), subscriptions::Renewals, seed, false).violations;
+    let found = (0..50).flat_map(run).next().unwrap_or_default();
+    plant(None);
+    assert!(found.contains("a renewed subscription is gone"), "{found}");
+}
+
+#[test]
+fn a_sum_counts_each_point_once_although_a_node_crashes() {
+    use time_series::{Point, Series, Since};
+    const POINTS: u64 = 12_000;
+
+    async fn at<T: 'static>(world: &World, call: impl AsyncFnOnce(Rc<Service<Series>>) -> T + 'static) -> T {
+        let calls = world.machine(1).calls().unwrap().downcast().ok().unwrap();
+        world.machine(1).inside(async move { call(calls).await }).await.unwrap()
+    }
+
+    async fn script(world: Rc<World>) {
+        at(&world, async |calls| {
+            let all = QuorumOptions { w: Some(Count::All), ..QuorumOptions::default() };
+            let add = async |at_ms: u64| {
+                let point = Point { series: format!("s{}", at_ms % 50), at_ms, value: 2 };
+                calls.key(&point.series.clone().into_bytes()).quorum(all).merge(point).await.unwrap();
+            };
+            stream::iter(0..POINTS).for_each_concurrent(50, add).await;
+        })
+        .await;
+
+        // Each vnode has several pages, and the crash comes between two of them.
+        for crash_after_ms in [1, 3, 6] {
+            let crash = async {
+                tokio::time::sleep(Duration::from_millis(crash_after_ms)).await;
+                world.machine(2).kill(&world.around).await;
+            };
+            let sum = at(&world, async |calls| calls.coverage(Since { from_ms: 2000 }).sum().await);
+            let total = join(sum, crash).await.0.unwrap().unwrap();
+            assert_eq!((total.count, total.sum), (POINTS - 2000, 2 * i128::from(POINTS - 2000)));
+
+            world.start(2);
+            tokio::time::sleep(Duration::from_secs(15)).await;
+        }
+    }
+
+    let report = run_script::<Series>(0, |builder| builder, |world| Box::pin(script(world)));
+    assert_eq!(report.violations, [""; 0]);
 }

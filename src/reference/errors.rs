@@ -70,6 +70,12 @@ pub(super) const REQUESTS: &[Row] = &[
     ),
     ("429", &["too-many-logins"], "too many [logins](users.md) have failed within a minute", ""),
     ("500", &["failed"], "an internal operation failed, such as getting random bytes", ""),
+    (
+        "500",
+        &["unreadable-reply"],
+        "the write was done, but a node with another version of the program has replied with another type",
+        "",
+    ),
     ("403", &["foreign-origin"], "a cross-origin write from a page that CORS does not allow", ""),
     ("400", &["impossible-quorum"], "numbers that no preference list can fulfil, such as `r=4` of 3", ""),
     (

@@ -216,7 +216,8 @@ fn calls_that_cannot_work_change_nothing() {
         assert!(is_wrong(cluster.first("", Do::Count).await));
         assert!(is_wrong(cluster.first("ann", set(&"x".repeat(5000), 1)).await));
         assert!(is_wrong(cluster.first("ann", Do::Fill(5000)).await));
-        assert!(is_wrong(cluster.probe(0).at("ann").send(probe::Unlisted).await));
+        let unlisted = cluster.probe(0).at("ann").send(probe::Unlisted(Do::Count)).await;
+        assert!(matches!(unlisted, Err(CallError::Unlisted(_))), "{unlisted:?}");
         assert!(is_wrong(cluster.probe(0).ask_all(First(Do::Count), 0, |_, count| count).await));
 
         let synced = QuorumOptions { dw: Some(Count::One), ..QuorumOptions::default() };

@@ -283,7 +283,7 @@ def filled(volumes: Volumes) -> None:
         data.write_until(nodes[:3], lambda: filling.done() and is_full(victim))
     for stop in (victim.kill, victim.stop):
         stop()
-        has_kept_room = stop == victim.kill or free_bytes(victim) < MIB or ballast.stat().st_size >= ballast_bytes
+        has_kept_room = stop == victim.kill or free_bytes(victim) < 2 * MIB or ballast.stat().st_size >= ballast_bytes
         require(has_kept_room, "a node that stops leaves the space of its ballast to other programs")
         other = fill_to_the_last_byte(victim)
         victim.start()

@@ -10,6 +10,7 @@ mod alerts;
 mod cluster;
 mod commands;
 mod damage;
+mod deploys;
 mod dev;
 mod durability;
 mod endings;

@@ -21,7 +21,7 @@ macro_rules! scripts {
 }
 
 /// The scripts with their names.
-pub const SCRIPTS: [(&str, Script); 12] = scripts![
+pub const SCRIPTS: [(&str, Script); 14] = scripts![
     a_tell_after_a_start_has_earlier_writes,
     tells_keep_their_order,
     an_unreadable_entry_fails_its_key,
@@ -29,6 +29,8 @@ pub const SCRIPTS: [(&str, Script); 12] = scripts![
     a_call_without_changes_holds_nothing,
     a_degraded_read_is_refused,
     a_read_changes_nothing,
+    a_read_of_all_partitions_changes_nothing,
+    a_read_of_all_partitions_waits_for_complete_replicas,
     an_unnamed_change_is_stored_or_refused,
     a_large_entry_fails_one_call,
     a_panic_is_named,
@@ -133,6 +135,9 @@ async fn an_unreadable_entry_fails_its_key(world: &World) {
     says(read(world, 1, "ann").await, "missing field `currency`");
     says(write(world, 2, "ann", [Do::Add(0, 1)]).await, "missing field `currency`");
     says(at(world, 3, async |calls| calls.ask_all(Read(Vec::new()), (), |(), _| ()).await).await, "currency");
+    let degraded =
+        async |calls: Calls| calls.all().allow_degraded().ask(Read(Vec::new()), (), |(), _| ()).await;
+    assert_eq!(at(world, 3, degraded).await, Ok(()));
     assert_eq!(read(world, 1, "bob").await, Ok(0));
     assert_eq!(world.machine(1).core().unwrap().entries_unreadable(), 1);
 
@@ -187,6 +192,64 @@ async fn a_read_changes_nothing(world: &World) {
         says(at(world, 1, async |calls| calls.at("ann").send(Read(steps)).await).await, "a read has changed");
         assert_eq!(read(world, 1, "ann").await, Ok(1));
     }
+}
+
+async fn sum_of_all(world: &World, node: u8, steps: Vec<Do>) -> Result<i64, CallError> {
+    at(world, node, async |calls| calls.ask_all(Read(steps), 0, |sum, part| sum + part).await).await
+}
+
+async fn a_read_of_all_partitions_changes_nothing(world: &World) {
+    let keys = Vec::from_iter((0..30).map(|number| format!("k{number}")));
+    for key in &keys {
+        write(world, 1, key, [Do::Add(0, 1)]).await.unwrap();
+    }
+
+    for steps in [vec![Do::ClearAll], vec![Do::Await(10), Do::ClearAll], vec![Do::Open("new".to_owned())]] {
+        says(sum_of_all(world, 1, steps).await, "a read has changed");
+        pass(100).await;
+        assert_eq!(sum_of_all(world, 1, Vec::new()).await, Ok(30));
+    }
+    assert_eq!(join_all(keys.iter().map(|key| read(world, 2, key))).await, vec![Ok(1); 30]);
+}
+
+async fn a_read_of_all_partitions_waits_for_complete_replicas(world: &World) {
+    write(world, 1, "ann", [Do::Add(0, 7)]).await.unwrap();
+    pass(1000).await;
+    world.machine(3).kill(&world.around).await;
+    pass(10_000).await;
+    for number in 0..100 {
+        write(world, 1, &format!("hinted {number}"), [Do::Add(0, 0)]).await.unwrap();
+    }
+
+    start(world, 3).await;
+    for _ in 0..100 {
+        assert_eq!(join_all([1, 2, 3].map(|node| sum_of_all(world, node, Vec::new()))).await, vec![Ok(7); 3]);
+        pass(5).await;
+    }
+
+    pass(10_000).await;
+    [(1, 3), (3, 1), (2, 3), (3, 2)].into_iter().for_each(|(from, to)| world.around.network.cut(from, to));
+    world.machine(3).kill(&world.around).await;
+    start(world, 3).await;
+    let in_a_second = async |calls: Calls, allows_degraded: bool| {
+        let all = calls.all().within(Duration::from_secs(1));
+        let all = if allows_degraded { all.allow_degraded() } else { all };
+        all.ask(Read(Vec::new()), 0, |sum, part| sum + part).await
+    };
+    assert!(matches!(
+        at(world, 3, async move |calls| in_a_second(calls, false).await).await,
+        Err(CallError::Refused(_))
+    ));
+    assert_eq!(at(world, 3, async move |calls| in_a_second(calls, true).await).await, Ok(7));
+
+    // A node that returns may get a call before it has connected to a complete replica.
+    world.machine(3).kill(&world.around).await;
+    start(world, 3).await;
+    let mend = async {
+        pass(20).await;
+        world.around.network.mend_all();
+    };
+    assert_eq!(join(sum_of_all(world, 3, Vec::new()), mend).await.0, Ok(7));
 }
 
 async fn an_unnamed_change_is_stored_or_refused(world: &World) {

@@ -9,6 +9,8 @@ mod of_kv;
 mod paused_queries;
 mod pipelines;
 mod recovery;
+#[path = "../examples/subscriptions.rs"]
+mod subscriptions;
 mod time;
 
 use crate::services::chat::ChatService;
@@ -26,6 +28,7 @@ use ringwork_runtime::node::Node;
 use ringwork_runtime::request::Service as Calls;
 use ringwork_search::items::{Documents, Put, Update};
 use ringwork_sim::history::{Operation, Outcome, Seen};
+use ringwork_sim::internal::run_workload;
 use ringwork_sim::order::contention;
 use ringwork_sim::service::{Later, Service, ServiceClient};
 use ringwork_sim::world::Report;
@@ -75,6 +78,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-items" => contention::run(seed, BusyItems, readable),
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         name if links::ALL.contains(&name) => links::run(name, seed, readable),
+        "subscriptions" => run_workload(subscriptions::factory(), subscriptions::Renewals, seed, readable),
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
         "slow-fallback" => lagging_replicas::slow_fallback(seed),

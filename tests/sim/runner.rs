@@ -63,6 +63,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
                 &histories::links::ALL,
                 &[
                     "busy",
+                    "subscriptions",
                     "chat-keys",
                     "late-copies",
                     "slow-fallback",

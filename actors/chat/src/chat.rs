@@ -480,6 +480,7 @@ impl Vnode for Chat {
     /// A message never replaces another one.
     const REFUSES_OLD_WRITES: bool = false;
     const OWNER_ROWS: Option<&'static [u8]> = Some(layout::LATE);
+    const IS_HAND_WRITTEN: bool = false;
     type Config = ChatConfig;
     type Command = ChatCommand;
     type Reply = ChatReply;

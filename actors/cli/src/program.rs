@@ -4,7 +4,9 @@ use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::deploy;
 use crate::dev::{self, DevArguments};
 use crate::help::Renaming;
-use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
+use crate::operate::backup::{
+    self, BackupArguments, ExportArguments, ImportArguments, ModulesCommand, RestoreArguments,
+};
 use crate::operate::cancel::{self, CancelArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, CLUSTER_HELP, ClusterArguments, ClusterCommand};
@@ -122,6 +124,16 @@ enum Command {
     AcceptLoss(AcceptLossArguments),
 }
 
+const MODULES: &str = "modules";
+
+/// A program may have had a command of this name first, and keeps that.
+#[derive(Subcommand)]
+enum LaterCommand {
+    /// Checks whether this program can read the data of actors, items and vnodes, and removes unreadable entries.
+    #[command(subcommand)]
+    Modules(ModulesCommand),
+}
+
 /// The subcommands of `cluster`. Programs can list those of [`ClusterCommand`] in full, so it gets no new ones.
 #[derive(Subcommand)]
 enum MembershipCommand {
@@ -175,6 +187,8 @@ pub fn run(mut modules: Modules) -> ExitCode {
 #[doc(hidden)]
 pub fn command_line(modules: &Modules) -> clap::Command {
     let program = Command::augment_subcommands(clap::Command::new(PROGRAM.as_str()));
+    let program =
+        if modules.has_command(MODULES) { program } else { LaterCommand::augment_subcommands(program) };
     let program = WATCHED.into_iter().fold(program, |program, path| changed(program, path, &with_watch));
     let program = BTreeSet::from_iter(inventory::iter::<CommandHelp>).into_iter().fold(program, with_help);
     let program = program.subcommands(modules.commands());
@@ -303,6 +317,11 @@ pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
         && let Some((_, matches)) = matches.remove_subcommand()
     {
         let outcome = actix_rt::System::new().block_on(run(matches));
+        return ExitCode::from(report(outcome, in_json));
+    }
+    if let Ok(LaterCommand::Modules(command)) = LaterCommand::from_arg_matches(&matches) {
+        let outcome =
+            actix_rt::System::new().block_on(backup::inspect(command, modules, &mut std::io::stdout()));
         return ExitCode::from(report(outcome, in_json));
     }
     if has_flag(&matches, WATCH) {

@@ -2,9 +2,10 @@
 //! partition, which keeps an encoded copy of its entries ([`ringwork_core::module::entries`]).
 //!
 //! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `coordinator` (the caller),
-//! `supervision` (how an actor starts and ends), `dispatcher` (what happens inside of it), `starting` (the kinds of
-//! replies).
+//! `all_partitions` (a read of all keys), `supervision` (how an actor starts and ends), `dispatcher` (what happens
+//! inside of it), `starting` (the kinds of replies).
 
+mod all_partitions;
 mod call;
 mod coordinator;
 mod dispatcher;
@@ -13,13 +14,16 @@ mod entries;
 mod starting;
 mod supervision;
 
+pub use all_partitions::AllActors;
 pub use call::{Call, VnodeHandle};
 pub use coordinator::ActorAt;
 pub use entries::Entries;
 
 use crate::request::CallError;
 use actix::{Actor, Context, Handler, Message};
-use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries};
+use ringwork_core::internal::inspection::Flaw;
+use ringwork_core::internal::value;
+use ringwork_core::module::entries::{Entry, EntryModule, JoinEncoded, Mode, OfEntries};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
@@ -55,8 +59,15 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
     /// The value of an entry.
     type Entry: Serialize + DeserializeOwned + PartialEq + 'static;
 
-    /// Where the actor keeps its entries.
-    fn entries(&mut self) -> &mut impl Entries<Self::Id, Self::Entry>;
+    /// Where the actor keeps its entries. An actor without state has `()` as `Id` and `Entry`, and leaves this out.
+    fn entries(&mut self) -> &mut impl Entries<Self::Id, Self::Entry> {
+        const {
+            let has_data = size_of::<Self::Id>() > 0 || size_of::<Self::Entry>() > 0;
+            assert!(!has_data, "an actor with entries needs `fn entries`");
+        }
+        // It has no size, so nothing is allocated.
+        Box::leak(Box::new(entries::NoEntries))
+    }
 
     /// What the actor has changed in this key without a call could not be stored, and it has the stored entries again.
     /// It may repeat the change unless the error is [`CallError::Wrong`].
@@ -76,6 +87,7 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
     where
         Self: Handler<Call<M>>,
     {
+        const { require_listed::<Self, M>() };
         Outgoing::new(Self::SERVICE, key.as_ref().as_bytes(), name_of::<Self>(TypeId::of::<M>()), &message)
     }
 }
@@ -90,7 +102,11 @@ pub struct Handles<A: Actor<Context = Context<A>>> {
     name: &'static str,
     mode: Mode,
     message: TypeId,
+    /// See [`require_listed`].
+    footprint: u128,
     start: Start<A>,
+    /// Decodes the message without handling it.
+    check: fn(&[u8]) -> Result<(), String>,
 }
 
 impl<A: Actor<Context = Context<A>>> Handles<A> {
@@ -101,7 +117,14 @@ impl<A: Actor<Context = Context<A>>> Handles<A> {
         A: Handler<Call<M>>,
         M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
     {
-        Self { name, mode: Mode::All, message: TypeId::of::<M>(), start: starting::start::<A, M> }
+        Self {
+            name,
+            mode: Mode::All,
+            message: TypeId::of::<M>(),
+            footprint: footprint::<M>(),
+            start: starting::start::<A, M>,
+            check: |body| value::decode::<M>(body).map(drop).map_err(|error| error.to_string()),
+        }
     }
 
     /// The first available replica handles the message, and the others get the entries that it has changed.
@@ -121,6 +144,26 @@ impl<A: Actor<Context = Context<A>>> Handles<A> {
     {
         Self { mode: Mode::Read, ..Self::at_all::<M>(name) }
     }
+}
+
+/// What a constant can know of the types of a message and its reply.
+const fn footprint<M: Message>() -> u128 {
+    const fn of<T>() -> u128 {
+        (size_of::<T>() << 16 | align_of::<T>() << 2) as u128
+            | (std::mem::needs_drop::<T>() as u128) << 1
+            | (size_of::<Option<T>>() == size_of::<T>()) as u128
+    }
+    of::<M>() << 64 | of::<M::Result>()
+}
+
+/// Stops the compiler for a message that is missing in `MESSAGES`. Constants cannot compare types, so one that has the
+/// footprint of a listed message passes, and fails when it is sent.
+const fn require_listed<A: ActorModule, M: Message>() {
+    let mut at = 0;
+    while at < A::MESSAGES.len() && A::MESSAGES[at].footprint != footprint::<M>() {
+        at += 1;
+    }
+    assert!(at < A::MESSAGES.len(), "this message is not in MESSAGES of its actor module");
 }
 
 fn handles<A: ActorModule>(message: TypeId) -> Option<&'static Handles<A>> {
@@ -172,6 +215,19 @@ impl<A: ActorModule> EntryModule for Hosted<A> {
 
     fn actors(_: &ActorFactory<A>) -> Box<dyn Any + Send + Sync> {
         Box::new(supervision::actors::<A>())
+    }
+
+    fn inspect(entry: &Entry) -> Option<Flaw> {
+        let (read, ignored) = value::with_ignored_fields(|| encoding::check::<A>(entry));
+        let advice = "if it was renamed, its value is lost without an alias";
+        let warn =
+            |field| Flaw::Doubtful(format!("this program ignores the stored field {field:?}; {advice}"));
+        read.err().map(Flaw::Unreadable).or_else(|| ignored.first().map(warn))
+    }
+
+    fn check_message(name: &str, body: &[u8]) -> Result<(), String> {
+        let handles = A::MESSAGES.iter().find(|handles| handles.name == name);
+        (handles.ok_or_else(|| format!("{} has no message {name:?}", A::SERVICE))?.check)(body)
     }
 }
 

@@ -120,6 +120,10 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
         Box::pin(items::merge_as(self, to, asked, items, None))
     }
 
+    fn remove_unreadable(self: Arc<Self>, key: String) -> Option<Later<Result<usize, String>>> {
+        Some((self.actors.as_ref()?.remove_unreadable)(self.clone(), key))
+    }
+
     fn start_jobs(self: Arc<Self>) {
         if const { V::OUTBOX.is_none() } {
             return;

@@ -27,7 +27,7 @@ pub use items::{At, CallError, Claimed};
 pub(crate) use ordering::freshness;
 #[doc(hidden)]
 pub use ordering::{are_writes_ordered, is_supported};
-pub(crate) use replicas::{done, done_or_aborted, of_majority};
+pub(crate) use replicas::{GroupOptions, done, done_or_aborted, of_majority};
 #[doc(hidden)]
 pub use run::Runner;
 

@@ -4,6 +4,7 @@
 
 pub use crate::draw::Draw;
 pub use crate::knobs::removals::shorten_removals;
+pub use crate::module::formats::Formats;
 pub use crate::module::horizon::Horizon;
 pub use crate::replication::job_owner::JobOwner;
 
@@ -49,6 +50,12 @@ pub mod features {
     pub const HELLO_IS_REVERSED: u64 = crate::wire::handshake::HELLO_IS_REVERSED;
     /// Only in the answer to a greeting that tries a large message: the node has connections to most members.
     pub const WELCOME_HAS_MAJORITY: u64 = 1 << 16;
+    /// A bit of the handshake: requests to vnodes name their [`super::Formats`], and pages can be summed.
+    pub const FEATURE_FORMATS: u64 = crate::wire::handshake::FEATURE_FORMATS;
+}
+
+pub mod inspection {
+    pub use crate::module::inspection::*;
 }
 
 pub mod integrity {

@@ -4,8 +4,10 @@
 pub mod call_id;
 pub mod entries;
 pub mod fingerprint;
+pub(crate) mod formats;
 pub mod freshness;
 pub(crate) mod horizon;
+pub(crate) mod inspection;
 pub mod item;
 pub mod item_module;
 pub mod keyspace;

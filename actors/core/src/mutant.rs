@@ -204,6 +204,8 @@ pub enum Mutant {
     StopOnlyRelay,
     /// A cluster is settled before a leaving member has left.
     SettleBeforeDeparture,
+    /// What an actor changes without a call is stored without a look at the other replicas, as if it were a new call.
+    StoreUnchecked,
 }
 
 impl Mutant {
@@ -238,6 +240,7 @@ impl Mutant {
         (Self::CallUnreadReplica, "busy-actors"),
         (Self::ShareOpenChanges, "busy-actors"),
         (Self::HideDegradedRead, "busy-actors"),
+        (Self::StoreUnchecked, "subscriptions"),
         (Self::HideDegradedRead, "busy-items"),
         (Self::IgnoreReservation, "chat-keys"),
         (Self::IgnoreLateCopies, "late-copies"),
@@ -335,7 +338,10 @@ pub fn planted(mutant: Mutant) -> bool {
         || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
         || matches!(mutant, Mutant::PlanWithoutBytes | Mutant::TransferWithoutRoom)
         || matches!(mutant, Mutant::NeverTunnel | Mutant::StopOnlyRelay | Mutant::ReadyWithoutConnections)
-        || matches!(mutant, Mutant::HideFailingActors | Mutant::SettleBeforeDeparture)
+        || matches!(
+            mutant,
+            Mutant::HideFailingActors | Mutant::SettleBeforeDeparture | Mutant::StoreUnchecked
+        )
     {
         return PLANTED.get() == Some(mutant);
     }

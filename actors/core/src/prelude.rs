@@ -13,5 +13,5 @@ pub use crate::module::outbox::{Effect, Outgoing};
 pub use crate::module::question::{EveryItem, ItemRow, NoQuestion, Question, Row};
 pub use crate::module::store::{Direction, Flow, KeyRange, StoreError};
 pub use crate::module::vnode::{After, Item, Merged, Outcome, Resolution, Turn, VisitItem, Vnode};
-pub use crate::wire::Wire;
+pub use crate::wire::{Earlier, Wire};
 pub use ringwork_derive::Item;

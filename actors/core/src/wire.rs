@@ -9,7 +9,13 @@ pub mod blob;
 pub mod codec;
 pub mod frame;
 pub mod handshake;
+#[doc(hidden)]
+pub mod naming;
 pub mod parts;
+#[doc(hidden)]
+pub mod versioned;
+
+pub use versioned::Earlier;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,6 +24,8 @@ use serde::de::DeserializeOwned;
 pub trait Wire: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The version of this type's format, beginning with 1. Every change of the format needs a new number.
     const VERSION: u16 = 1;
+    /// The type of the previous version, so that its rows, backups and requests can still be read.
+    const EARLIER: Option<Earlier<Self>> = None;
 }
 
 macro_rules! plain {
@@ -32,6 +40,8 @@ plain!((), bool, u32, u64, i64, String);
 /// For replies of modules that can be empty.
 impl<T: Wire> Wire for Option<T> {
     const VERSION: u16 = T::VERSION;
+    const EARLIER: Option<Earlier<Self>> =
+        Earlier::around::<T>(versioned::decode_option, versioned::encode_option);
 }
 
 /// The content of an envelope. The numbers must never change.
@@ -153,16 +163,15 @@ fn checksum(header: &[u8], body: &crc32fast::Hasher) -> u32 {
 pub fn stored<T: Wire>(value: &T) -> Result<Vec<u8>, WireError> {
     // Most values are small, and growing from one byte would copy them five times.
     let mut bytes = Vec::with_capacity(128);
-    bytes.push(T::VERSION as u8);
-    codec::encode_into(value, &mut bytes)?;
+    bytes.push(0);
+    bytes[0] = versioned::encode_body(value, &mut bytes)? as u8;
     Ok(bytes)
 }
 
-/// Decodes the output of [`stored`]. Any other version than that of `T` is refused.
+/// Decodes the output of [`stored`]. A version that `T` does not know is refused.
 pub fn from_stored<T: Wire>(bytes: &[u8]) -> Result<T, WireError> {
     match bytes.split_first() {
-        Some((version, body)) if u16::from(*version) == T::VERSION => codec::decode(body),
-        Some((version, _)) => Err(WireError::Version(u16::from(*version))),
+        Some((version, body)) => versioned::decode_body(u16::from(*version), body),
         None => Err(WireError::Length { expected: 1, found: 0 }),
     }
 }

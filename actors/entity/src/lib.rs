@@ -33,7 +33,9 @@ pub use ringwork_entity_macro::entity;
 #[doc(hidden)]
 pub use ringwork_node::{core, runtime};
 #[doc(no_inline)]
-pub use ringwork_node::{declare, internal, modules, node, prelude, program, server, settings, testing};
+pub use ringwork_node::{
+    declare, internal, modules, node, prelude, program, server, settings, testing, vnode,
+};
 
 /// What a program with entities needs, in one import.
 pub mod entities {

@@ -432,6 +432,7 @@ fn has_counted(object: &Object, counter: &Counter, operation: &Operation) -> boo
 impl Vnode for Kv {
     const SERVICE: &'static str = "kv";
     const FORGETS_BY_STABLE_TIME: bool = true;
+    const IS_HAND_WRITTEN: bool = false;
     type Config = KvConfig;
     type Command = KvCommand;
     type Reply = KvReply;

@@ -31,6 +31,22 @@ pub mod prelude {
     };
 }
 
+/// What a hand-written [`Vnode`](prelude::Vnode) needs beside the prelude: its rows, and coverage queries.
+pub mod vnode {
+    #[doc(inline)]
+    pub use {
+        ringwork_cluster::request::{Covering, Listing, ReadFailure, ReadResult, WriteResult},
+        ringwork_core::listing::state::CoverageFailure,
+        ringwork_core::module::item::order::Ordered,
+        ringwork_core::module::question::Seen,
+        ringwork_core::prelude::{
+            Direction, Earlier, EveryItem, Flow, ItemRow, Items, KeyRange, NoQuestion, Partition, Question,
+            Read, Row, Snapshot, StoreError, VisitItem,
+        },
+        ringwork_core::wire::{WireError, from_stored, stored},
+    };
+}
+
 /// Tests of a module on one replica, and against the laws.
 pub mod testing {
     #[doc(inline)]
@@ -55,9 +71,9 @@ pub mod node {
 pub mod modules {
     #[doc(inline)]
     pub use ringwork_server::modules::{
-        ActorAt, ActorFactory, Actors, AppState, At, Buckets, CallError, Calls, Claimed, CommandHelp,
-        DashboardView, DevPort, Examples, Following, FollowingAll, LoggedIn, Metric, Module, Modules, Needed,
-        Permissions, Port, Problem, Route, Routes, Service, ShownInHelp, Visitor, events,
+        ActorAt, ActorFactory, Actors, AllActors, AppState, At, Buckets, CallError, Calls, Claimed,
+        CommandHelp, DashboardView, DevPort, Examples, Following, FollowingAll, LoggedIn, Metric, Module,
+        Modules, Needed, Permissions, Port, Problem, Route, Routes, Service, ShownInHelp, Visitor, events,
     };
 }
 

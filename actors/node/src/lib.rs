@@ -21,7 +21,7 @@ pub mod internal {
     };
 }
 
-pub use facade::{modules, node, prelude, program, server, settings, testing};
+pub use facade::{modules, node, prelude, program, server, settings, testing, vnode};
 /// Declares a fact about a module that holds whether or not it runs, such as its [permissions](modules::Permissions).
 ///
 /// ```

@@ -30,7 +30,7 @@ const OTHER_STEPS: &str = "other";
 /// What kind of code is measured.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Kind {
-    /// A method of an entity, or a handler of an actor module.
+    /// A method of an entity, a handler of an actor, or a command of items or of a vnode.
     Method,
     /// One attempt of a step of a workflow.
     Step,
@@ -173,6 +173,7 @@ impl Activity {
 
         // The list is an estimate, so a worker rather leaves a call out than waits for another worker.
         if subject.kind == Kind::Method
+            && !subject.key.is_empty()
             && let Ok(mut busy_keys) = self.busy_keys.try_lock()
         {
             busy_keys.count(subject.module, subject.key, now);

@@ -13,10 +13,11 @@ use crate::settings::visitors::VisitorSettings;
 use actix_web::web;
 use clap::ArgMatches;
 use ringwork_cluster::actor::{ActorModule, OfActor, VnodeHandle};
+use ringwork_core::internal::inspection::DataRules;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item_module::{ItemModule, OfItems};
 use ringwork_core::module::outbox::{Effect, Outgoing};
-use ringwork_core::module::recovery::{self, Goal, Recovery, Saved};
+use ringwork_core::module::recovery::{Goal, Recovery, Saved};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_http::front::overlap::KeyOfPath;
 use ringwork_http::front::plain::PlainRoutes;
@@ -36,7 +37,7 @@ use tracing_subscriber::{Layer, Registry};
 pub use declarations::{CommandHelp, DashboardView, HasSockets, ShownInHelp};
 #[doc(hidden)]
 pub use identity::{DeclaringCrate, ProgramIdentity};
-pub use ringwork_cluster::actor::{ActorAt, ActorFactory};
+pub use ringwork_cluster::actor::{ActorAt, ActorFactory, AllActors};
 pub use ringwork_cluster::request::Service;
 pub use ringwork_cluster::request::{At, CallError, Claimed, Following, FollowingAll};
 pub use ringwork_http::front::for_modules::{LoggedIn, events};
@@ -128,7 +129,7 @@ struct Rest {
     keys_of_paths: Vec<KeyOfPath>,
     plain_routes: Option<MakePlainRoutes>,
     ports: Vec<(Port, MakeServe)>,
-    recovery: Option<(&'static str, BeginRecovery)>,
+    data: Option<DataRules>,
 }
 
 /// Begins an undelete or a rollback of a module's items.
@@ -136,7 +137,7 @@ pub type BeginRecovery = fn(Goal, [Saved; 2]) -> Box<dyn Recovery>;
 
 impl Rest {
     fn of<V: Vnode>() -> Self {
-        Self { recovery: Some((V::SERVICE, recovery::begin_for::<V::Item>)), ..Self::default() }
+        Self { data: Some(DataRules::of::<V>()), ..Self::default() }
     }
 }
 
@@ -529,7 +530,21 @@ impl Modules {
     /// How each service is recovered. A module whose settings are missing is left out.
     #[doc(hidden)]
     pub fn recoveries(self, settings: &Settings) -> Vec<(&'static str, BeginRecovery)> {
-        self.modules.into_iter().filter_map(|make| make(settings).ok()?.rest.recovery).collect()
+        self.data_rules(settings).into_iter().map(|rules| (rules.service, rules.begin_recovery)).collect()
+    }
+
+    /// The rules of the modules that are not built in. A module whose settings are missing is left out.
+    #[doc(hidden)]
+    pub fn data_rules(self, settings: &Settings) -> Vec<DataRules> {
+        self.modules.into_iter().filter_map(|make| make(settings).ok()?.rest.data).collect()
+    }
+
+    /// The rules of all modules, each with whether it is built in. The error describes an invalid setting.
+    #[doc(hidden)]
+    pub fn all_data_rules(self, settings: &Settings) -> Result<Vec<(DataRules, bool)>, String> {
+        let built_in = self.built_in.len();
+        let made = self.made(settings)?.into_iter().enumerate();
+        Ok(made.filter_map(|(at, module)| Some((module.rest.data?, at < built_in))).collect())
     }
 
     pub(crate) fn host(

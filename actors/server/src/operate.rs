@@ -19,6 +19,7 @@ pub mod replication;
 pub mod runs;
 pub mod safety;
 pub mod time_zones;
+pub mod unreadable;
 
 use actix_web::web;
 use ringwork_http::front::only_get;
@@ -43,6 +44,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .configure(dashboard::routes)
         .configure(outbox::routes)
         .configure(quarantine::routes)
+        .configure(unreadable::routes)
         .configure(replication::routes::routes)
         .configure(admin::routes);
 }

@@ -4,7 +4,7 @@
 //!
 //! Reading order: `plan` (the parameters derived from a seed), `world` (a run), `machine`, `host`, `network`, `disk`,
 //! `clock` (a node's environment), `history` (requests and outcomes), `faults` and `invariants` (one file each).
-//! Authors of modules use `workload` and `order`.
+//! Authors of modules use `workload`, `upgrade` and `order`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 #![allow(clippy::print_stdout, clippy::print_stderr)] // test output
@@ -40,6 +40,7 @@ pub mod runs;
 pub mod service;
 #[doc(hidden)]
 pub mod trace;
+mod upgrade;
 #[doc(hidden)]
 pub mod workers;
 #[doc(hidden)]
@@ -49,6 +50,8 @@ pub mod world;
 
 #[doc(inline)]
 pub use order::{Ended, Observed, Operations, check_history, contention::check_contention};
+#[doc(inline)]
+pub use upgrade::{simulate_upgrade, simulate_upgrade_with};
 #[doc(inline)]
 pub use workload::{Client, Workload, simulate, simulate_with};
 
@@ -61,4 +64,6 @@ pub use final_check as last_look;
 pub mod internal {
     pub use crate::disk::damage::JournalDamage;
     pub use crate::fleet::{Fleet, ZONES};
+    pub use crate::upgrade::replace_nodes;
+    pub use crate::workload::run_workload;
 }

@@ -93,9 +93,9 @@ pub trait Operations: Sized + 'static {
 impl<T> From<Result<T, CallError>> for Ended {
     fn from(result: Result<T, CallError>) -> Self {
         match result {
-            Ok(_) => Self::Done,
+            Ok(_) | Err(CallError::UnreadableReply(_)) => Self::Done,
             Err(CallError::Unknown | CallError::Aborted(_)) => Self::Unknown,
-            Err(CallError::Wrong(why)) => panic!("the call can never work: {why}"),
+            Err(CallError::Wrong(why) | CallError::Unlisted(why)) => panic!("the call can never work: {why}"),
             Err(_) => Self::Refused,
         }
     }

@@ -89,18 +89,32 @@ pub fn simulate_with<W: Workload>(
     seeds: impl IntoIterator<Item = u64>,
     workload: impl Fn() -> W + Sync,
 ) {
-    run_seeds(seeds, &|seed, readable| {
-        let workload = Rc::new(workload());
-        let hosting = workload.clone();
-        let service = Simulated::<W::Module> {
-            config: config.clone(),
-            host: Box::new(move |builder| hosting.host(builder)),
-            keys: W::KEYS,
-            clients: Rc::new(ClientsOf(workload.clone())),
-            started: Box::new(move |node| workload.started(node)),
-        };
-        run(plan_of::<W>(seed), Rc::new(service), readable)
-    });
+    run_seeds(seeds, &|seed, readable| run_workload(config.clone(), workload(), seed, readable));
+}
+
+/// Runs one seed of a workload.
+#[doc(hidden)]
+pub fn run_workload<W: Workload>(
+    config: <W::Module as Vnode>::Config,
+    workload: W,
+    seed: u64,
+    readable: bool,
+) -> Report {
+    run(plan_of::<W>(seed), Rc::new(simulated(config, Rc::new(workload))), readable)
+}
+
+pub(crate) fn simulated<W: Workload>(
+    config: <W::Module as Vnode>::Config,
+    workload: Rc<W>,
+) -> Simulated<W::Module> {
+    let hosting = workload.clone();
+    Simulated {
+        config,
+        host: Box::new(move |builder| hosting.host(builder)),
+        keys: W::KEYS,
+        clients: Rc::new(ClientsOf(workload.clone())),
+        started: Box::new(move |node| workload.started(node)),
+    }
 }
 
 /// Runs a script against three nodes that host `V`, and whatever `host` adds. The script causes all faults itself.
@@ -182,7 +196,7 @@ pub fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64, bool) 
     }
 }
 
-fn plan_of<W: Workload>(seed: u64) -> Plan {
+pub(crate) fn plan_of<W: Workload>(seed: u64) -> Plan {
     let mut plan = Plan::of(seed, |_| W::Module::SERVICE);
     plan.faults.retain(|name| !NOT_FOR_WORKLOADS.contains(name));
     plan.faults.retain(|name| !(W::Module::IN_MEMORY && NOT_FOR_MEMORY.contains(name)));
@@ -207,6 +221,15 @@ impl<V: Vnode> Client<V> {
     pub(crate) fn new(world: &Rc<World>, number: u64, stopped: Rc<Cell<bool>>) -> Self {
         let draw = RefCell::new(Draw::from_seed(world.plan().seed ^ SEED_SALT ^ (number << 32)));
         Self { number, world: world.clone(), draw, stopped, module: PhantomData }
+    }
+
+    pub(crate) fn world(&self) -> &World {
+        &self.world
+    }
+
+    /// `None` unless the node serves this module.
+    pub(crate) fn calls_at(&self, node: u8) -> Option<Rc<Calls<V>>> {
+        self.world.machine(node).calls()?.downcast().ok()
     }
 
     /// The client's number, starting at 0.
@@ -243,7 +266,7 @@ impl<V: Vnode> Client<V> {
         what: impl FnOnce(Calls<V>) -> F,
     ) -> Option<T> {
         let mut nodes = self.world.serving();
-        nodes.retain(|node| self.world.invited.borrow().contains(node));
+        nodes.retain(|node| self.world.invited.borrow().contains(node) && self.calls_at(*node).is_some());
         let node = self.draw.borrow_mut().pick(&nodes).copied();
         let Some(node) = node else {
             sleep(Duration::from_millis(100)).await;
@@ -258,7 +281,7 @@ impl<V: Vnode> Client<V> {
         node: u8,
         what: impl FnOnce(Calls<V>) -> F,
     ) -> Option<T> {
-        let calls = self.world.machine(node).calls()?.downcast::<Calls<V>>().ok()?;
+        let calls = self.calls_at(node)?;
         self.world.asked(false);
         let asked_at = self.now();
         let answer = timeout(PATIENCE, self.world.machine(node).inside(what((*calls).clone()))).await;

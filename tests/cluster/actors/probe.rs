@@ -91,9 +91,10 @@ pub(super) struct Everywhere(pub(super) Do);
 #[rtype("u64")]
 pub(super) struct First(pub(super) Do);
 
+/// It has the size of a listed message, or it would not compile.
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("u64")]
-pub(super) struct Unlisted;
+pub(super) struct Unlisted(pub(super) Do);
 
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("BTreeMap<String, u64>")]

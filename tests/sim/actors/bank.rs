@@ -40,6 +40,9 @@ pub(super) enum Do {
     NoteAge,
     Await(u64),
     Panic,
+    /// Changes other keys than that of the call.
+    ClearAll,
+    Open(String),
 }
 
 #[derive(Message, Serialize, Deserialize)]
@@ -52,8 +55,8 @@ pub(super) struct Read(pub(super) Vec<Do>);
 
 impl Bank {
     fn perform<M: 'static>(&mut self, mut steps: Vec<Do>, call: Call<M>) -> ResponseActFuture<Self, i64> {
-        let accounts = self.0.entry(call.key.clone()).or_default();
         while !steps.is_empty() {
+            let accounts = self.0.entry(call.key.clone()).or_default();
             let first = accounts.get(&0).map_or(0, |account| account.cents);
             match steps.remove(0) {
                 Do::Add(id, cents) => accounts.entry(id).or_default().cents += cents,
@@ -72,9 +75,14 @@ impl Bank {
                     return Box::pin(awaited.then(|(), bank, _| bank.perform(steps, call)));
                 }
                 Do::Panic => std::panic::resume_unwind(Box::new("the bank is broke")),
+                Do::ClearAll => self.0.clear(),
+                Do::Open(key) => self.0.entry(key).or_default().entry(0).or_default().cents = 1,
             }
         }
-        Box::pin(fut::ready(accounts.values().map(|account| account.cents).sum()))
+
+        let accounts =
+            self.0.iter().filter(|(key, _)| call.covers(key)).flat_map(|(_, accounts)| accounts.values());
+        Box::pin(fut::ready(accounts.map(|account| account.cents).sum()))
     }
 }
 

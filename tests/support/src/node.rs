@@ -56,6 +56,7 @@ pub struct Launch {
     namespace: Option<String>,
     open_files: Option<u32>,
     flag: Option<&'static str>,
+    dropped: Vec<&'static str>,
     variables: Vec<(&'static str, &'static str)>,
 }
 
@@ -75,6 +76,7 @@ impl Launch {
             namespace: None,
             open_files: None,
             flag: None,
+            dropped: Vec::new(),
             variables: Vec::new(),
         }
     }
@@ -110,6 +112,11 @@ impl Launch {
     /// Passes one more flag.
     pub fn flag(self, flag: &'static str) -> Self {
         Self { flag: Some(flag), ..self }
+    }
+
+    /// Passes `--drop-module` for each of these.
+    pub fn dropping(self, modules: &[&'static str]) -> Self {
+        Self { dropped: modules.to_vec(), ..self }
     }
 
     /// Sets an environment variable.
@@ -161,6 +168,7 @@ impl Launch {
             command.args(["--join", &seed.to_string()]);
         }
         command.args(self.flag);
+        command.args(self.dropped.iter().flat_map(|module| ["--drop-module", module]));
         for setting in &self.settings {
             command.args(["--set", setting]);
         }

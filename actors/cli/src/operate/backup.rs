@@ -11,6 +11,7 @@
 //! reads chosen parts of them. `change_stream` prints their changes. All files are in a `storage`.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how.
+//! `inspecting` reads it to check a program before its deploy.
 //! The node's side is [`ringwork_server::operate::backup`].
 
 mod archive;
@@ -23,6 +24,7 @@ mod files;
 mod following;
 mod history;
 mod import;
+mod inspecting;
 mod links;
 pub mod mirror;
 mod nodes;
@@ -39,6 +41,7 @@ mod verifying;
 
 pub(crate) use export::{ExportArguments, export};
 pub(crate) use import::{ImportArguments, import};
+pub(crate) use inspecting::{ModulesCommand, inspect};
 pub use restoring::post;
 
 use archive::Archive;

@@ -98,7 +98,8 @@ impl Findings {
                 Some(report) if report.entries_unreadable > 0 => {
                     let entries = counted(report.entries_unreadable as usize, "entry", "entries");
                     let found = format!("{name} has {entries} that its actors cannot read");
-                    let advice = "its log names the keys and the cause; install a version that reads them";
+                    let advice = "'ringwork modules check' names the keys and the cause; install a version that reads \
+                                  them, or run 'ringwork modules remove-unreadable'";
                     self.add("members", true, found, advice);
                 }
                 Some(_) => {}

@@ -4,7 +4,7 @@ use super::supervision::Inbox;
 use super::{ActorModule, OfActor};
 use crate::request::{CallError, Service};
 use actix::Message;
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{Partition, ReplicaId};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::{Effect, Job, JobName, Outgoing, Starter};
@@ -45,6 +45,7 @@ pub(super) struct Shared {
     pub(super) entries_version: CallId,
     /// The keys for which a message to all partitions is asked.
     pub(super) group: Option<(RingSize, Partition)>,
+    pub(super) replica_id: ReplicaId,
     /// `None` for a read, and after the reply.
     pub(super) changes: Mutex<Option<Changes>>,
 }
@@ -73,6 +74,11 @@ impl<M> Call<M> {
         if let Some(changes) = &mut *self.shared.changes() {
             changes.ids.push(id.ordered());
         }
+    }
+
+    /// See [`VnodeHandle::replica_id`].
+    pub fn replica_id(&self) -> ReplicaId {
+        self.shared.replica_id
     }
 
     /// Whether the call is about this key. A message to all partitions must leave other keys out, because an actor also
@@ -144,6 +150,23 @@ impl<A: ActorModule> VnodeHandle<A> {
     /// The number of the partition.
     pub fn partition(&self) -> u16 {
         self.0.place.partition.0
+    }
+
+    /// The id under which this actor adds to a `Counter`. No other actor has it, not even this one after a restart.
+    /// Count in an `at_first` message: with `at_all`, every replica would add.
+    pub fn replica_id(&self) -> ReplicaId {
+        self.0.replica_id
+    }
+
+    /// The node's clock, in milliseconds since 1970. In a simulation it is the simulated one.
+    pub fn now_ms(&self) -> u64 {
+        self.0.place.service.node.clock.wall_ms()
+    }
+
+    /// The time by which to remove entries that have expired. A majority of the members has reached it, so one wrong
+    /// clock removes nothing. It is 0 while a new node has not heard a majority.
+    pub fn confirmed_ms(&self) -> u64 {
+        self.0.place.service.node.horizon().confirmed_ms.min(self.now_ms())
     }
 
     /// For calls to other keys, and with `module` to other modules.

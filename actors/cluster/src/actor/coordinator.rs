@@ -1,12 +1,11 @@
 //! Calling an actor module: `chat.at("ann").send(SendMessage(text)).await?`. This module sends the requests of each
 //! kind of message. Core decides which reply counts, and which entries differ.
 
-use super::{ActorModule, Call, Hosted, OfActor, handles};
+use super::{ActorModule, Call, Hosted, OfActor, encoding, handles, require_listed};
 use crate::request::{
     CallError, Degraded, KeyRequest, Objections, Runner, Service, done_or_aborted, freshness, of_majority,
 };
 use actix::{Handler, Message};
-use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::Partition;
 use ringwork_core::knobs;
@@ -53,7 +52,7 @@ struct FirstReplica {
     is_complete: bool,
 }
 
-fn wrong(error: impl ToString) -> CallError {
+pub(super) fn wrong(error: impl ToString) -> CallError {
     CallError::Wrong(error.to_string())
 }
 
@@ -69,41 +68,17 @@ impl<A: ActorModule> Service<OfActor<A>> {
         }
     }
 
-    /// Sends a read to all partitions, and combines the replies. Each key is covered by one of them: see
-    /// [`Call::covers`]. Only what was written a moment ago may be missing.
-    pub async fn ask_all<M, T>(
-        &self,
-        message: M,
-        mut all: T,
-        mut combine: impl FnMut(T, M::Result) -> T,
-    ) -> Result<T, CallError>
-    where
-        A: Handler<Call<M>>,
-        M: Message<Result: DeserializeOwned> + Serialize + DeserializeOwned + 'static,
-    {
-        let head = self.head(&[], &message)?;
-        if head.mode != Mode::Read {
-            return Err(wrong(format!("{:?} is no read, so it cannot go to all partitions", head.name)));
-        }
-
-        let mut replies = std::pin::pin!(self.read_groups(|group| {
-            let mut head = head.clone();
-            head.mode = Mode::Group(group);
-            Ok(command(head))
-        }));
-        while let Some(reply) = replies.next().await {
-            let reply = reply_of(answer_of(reply?)?)?.ok_or(CallError::Refused(Refusal::Incomplete))?;
-            all = combine(all, decode(&reply)?);
-        }
-        Ok(all)
-    }
-
-    fn head<M: Serialize + DeserializeOwned + 'static>(
+    pub(super) fn head<M: Message + Serialize + DeserializeOwned + 'static>(
         &self,
         key: &[u8],
         message: &M,
     ) -> Result<CallHead, CallError> {
-        let unlisted = || wrong(format!("{} is not in MESSAGES of {}", type_name::<M>(), A::SERVICE));
+        const { require_listed::<A, M>() };
+        let unlisted = || {
+            let why = format!("{} is not in MESSAGES of {}", type_name::<M>(), A::SERVICE);
+            tracing::error!("{why}");
+            CallError::Unlisted(why)
+        };
         let handles = handles::<A>(TypeId::of::<M>()).ok_or_else(unlisted)?;
         let message = (handles.name.to_owned(), entries::encode(message).map_err(wrong)?.into());
         Ok(CallHead::new(key, message, handles.mode, self.id_above(HybridTime::default()), self.now_ms()))
@@ -199,7 +174,10 @@ impl<A: ActorModule> ActorAt<'_, A> {
         if let Some(earlier) = self.service.core().node.modules.tells.last(|| self.hash()) {
             let _ = tokio::time::timeout(self.within / 2, earlier).await;
         }
-        decode(&self.call(self.service.head(self.key.as_bytes(), &message)?, deadline).await?)
+
+        let head = self.service.head(self.key.as_bytes(), &message)?;
+        let mode = head.mode;
+        decode(&self.call(head, deadline).await?, mode)
     }
 
     /// Sends a message without waiting. It is lost if its replicas fail or are overloaded.
@@ -218,6 +196,28 @@ impl<A: ActorModule> ActorAt<'_, A> {
                 request.tell(&command(head), usize::MAX)
             }
             _ => request.writable().and_then(|_| self.call_later(head)),
+        }
+    }
+
+    /// Removes the entries of the key that this program cannot read, and counts them. No actor takes part.
+    pub(super) async fn remove_unreadable(self) -> Result<usize, CallError> {
+        self.check()?;
+        let at = self.by_majority();
+        let head = CallHead::new(at.key.as_bytes(), Default::default(), Mode::Digest, CallId::default(), 0);
+
+        let mut count = 0;
+        let mut after = None;
+        loop {
+            let page = at.list(&head, after, None, at.deadline()).await?;
+            let now = at.service.id_above(HybridTime::default());
+            let entries = page.entries.into_iter().chain(page.differing);
+            let unreadable = entries.filter(|entry| encoding::check::<A>(entry).is_err());
+            let removals = Vec::from_iter(unreadable.map(|entry| Stored::of_entry(entry.removed_by(now))));
+
+            count += removals.len();
+            at.request(at.deadline()).merge_all(removals).await?;
+            let Some(end) = page.end else { return Ok(count) };
+            after = Some(end);
         }
     }
 
@@ -479,11 +479,11 @@ impl<A: ActorModule> ActorAt<'_, A> {
     }
 }
 
-fn command<M>(head: CallHead) -> EntriesCommand<M> {
+pub(super) fn command<M>(head: CallHead) -> EntriesCommand<M> {
     EntriesCommand::Call(Box::new(head))
 }
 
-fn answer_of<M>(reply: EntriesReply<M>) -> Result<Answer<M>, CallError> {
+pub(super) fn answer_of<M>(reply: EntriesReply<M>) -> Result<Answer<M>, CallError> {
     if let EntriesReply::Answer(answer) = reply { Ok(answer) } else { Err(CallError::Unknown) }
 }
 
@@ -496,7 +496,7 @@ fn still_differing() -> Refusal {
 }
 
 /// `None` if the replicas differ.
-fn reply_of<M>(answer: Answer<M>) -> Result<Option<Blob>, CallError> {
+pub(super) fn reply_of<M>(answer: Answer<M>) -> Result<Option<Blob>, CallError> {
     match answer.handled {
         Handled::Done(reply) => Ok(Some(reply)),
         Handled::Differs => Ok(None),
@@ -506,10 +506,15 @@ fn reply_of<M>(answer: Answer<M>) -> Result<Option<Blob>, CallError> {
 }
 
 /// The message was handled, so a reply that cannot be read does not make the call wrong.
-fn decode<R: DeserializeOwned>(reply: &[u8]) -> Result<R, CallError> {
+pub(super) fn decode<R: DeserializeOwned>(reply: &[u8], mode: Mode) -> Result<R, CallError> {
     entries::decode(reply).map_err(|error| {
         tracing::error!(%error, "the reply of an actor cannot be read as {}", type_name::<R>());
-        CallError::Unknown
+        match mode {
+            Mode::Read => {
+                CallError::Refused(Refusal::Unavailable(format!("its reply cannot be read: {error}")))
+            }
+            _ => CallError::UnreadableReply(error.to_string()),
+        }
     })
 }
 

@@ -1,16 +1,18 @@
 //! What happens inside of an actor: a future in its context takes work from the queue, and calls the handlers. This
 //! module decides when each call may run. `awaiting` has the handlers that await, `changes` finds what a call has
-//! changed and has the vnode commit it, `unasked` stores changes without a call, and `learning` gives the actor the
-//! entries of its vnode.
+//! changed and has the vnode commit it, `unasked` stores changes without a call, `group_reads` watches messages to all
+//! partitions, and `learning` gives the actor the entries of its vnode.
 
 mod awaiting;
 mod changes;
+mod group_reads;
 mod learning;
 mod unasked;
 
 pub(super) use unasked::Check;
 
 use super::call::{Changes, Shared};
+use super::encoding::decode_id;
 use super::starting::Started;
 use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
@@ -23,8 +25,6 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
     Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Versions,
 };
-use ringwork_core::module::item::order::Ordered;
-use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::{JobName, Starter};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::blob::Blob;
@@ -84,6 +84,8 @@ pub(super) struct Dispatcher<A: ActorModule> {
     are_changes_queued: Cell<bool>,
     /// The key that has left that queue last.
     last_checked: Cell<String>,
+    /// The last key that was compared for a message to all partitions.
+    last_compared: Cell<Blob>,
     last_changes: RefCell<Vec<LastChanges>>,
     is_gone: Cell<bool>,
     is_ending: Cell<bool>,
@@ -129,12 +131,6 @@ fn timers_of(changes: &Changes) -> Timers {
 
 fn has_later(timers: &Timers, timer: &(JobName, CallId)) -> bool {
     timers.range((Bound::Excluded(timer), Bound::Unbounded)).next().is_some_and(|later| later.0 == timer.0)
-}
-
-fn decode_id<A: ActorModule>(mut id: &[u8]) -> Result<A::Id, String> {
-    A::Id::take(&mut id)
-        .filter(|_| id.is_empty())
-        .ok_or_else(|| format!("an id is no {}", type_name::<A::Id>()))
 }
 
 struct DispatchLoop<A: ActorModule>(Rc<Dispatcher<A>>);
@@ -192,6 +188,7 @@ impl<A: ActorModule> Dispatcher<A> {
             checks: Cell::default(),
             are_changes_queued: Cell::default(),
             last_checked: Cell::default(),
+            last_compared: Cell::default(),
             last_changes: RefCell::default(),
             is_gone,
             is_ending,
@@ -335,7 +332,7 @@ impl<A: ActorModule> Dispatcher<A> {
             return awaited.refuse(Refusal::Stopping);
         }
 
-        if let Some(why) = self.why_unreadable(&head.key, head.mode) {
+        if let Some(why) = self.why_unreadable(&head.key, head.mode).filter(|_| !head.skips_unreadable()) {
             return awaited.refuse(Refusal::Unavailable(why));
         }
         if let Mode::Group(group) = head.mode
@@ -351,6 +348,9 @@ impl<A: ActorModule> Dispatcher<A> {
         answer.is_complete = awaited.is_complete();
         if matches!(head.mode, Mode::Read | Mode::Digest) {
             (answer.digest, answer.latest) = self.versions.borrow_mut().digest(&head.key);
+        }
+        if head.skips_unreadable() && !answer.is_complete {
+            answer.digest = self.keys_covered(head.mode);
         }
         // Digests pass a lock, behind which this replica may have acknowledged writes that the actor has not got.
         let is_behind = head.mode == Mode::Digest
@@ -461,6 +461,7 @@ impl<A: ActorModule> Dispatcher<A> {
             version,
             entries_version: head.entries_version,
             group,
+            replica_id: self.inbox.replica_id,
             changes: Mutex::new(changes),
         }
     }

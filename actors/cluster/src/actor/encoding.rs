@@ -3,6 +3,9 @@
 use super::ActorModule;
 use ringwork_core::internal::layout::ordered_type;
 use ringwork_core::internal::value::{self, Note, Readers};
+use ringwork_core::module::entries::Entry;
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::module::item::type_name;
 use ringwork_core::wire::blob::Blob;
 use std::any::TypeId;
 use std::cell::RefCell;
@@ -34,6 +37,19 @@ pub(super) fn decode<A: ActorModule>(stored: &[u8]) -> Result<A::Entry, String> 
         }
         _ => value::read(stored),
     }
+}
+
+pub(super) fn decode_id<A: ActorModule>(mut id: &[u8]) -> Result<A::Id, String> {
+    A::Id::take(&mut id)
+        .filter(|_| id.is_empty())
+        .ok_or_else(|| format!("an id is no {}", type_name::<A::Id>()))
+}
+
+/// Says why an actor cannot be given this entry.
+pub(super) fn check<A: ActorModule>(entry: &Entry) -> Result<(), String> {
+    entry
+        .value()
+        .map_or(Ok(()), |value| decode_id::<A>(entry.id()).and_then(|_| decode::<A>(value)).map(drop))
 }
 
 fn id_type<A: ActorModule>() -> Rc<str> {

@@ -15,6 +15,29 @@ pub trait Entries<Id, V> {
     fn put_entry(&mut self, key: &str, id: Id, value: V);
     /// Drops an entry that was removed elsewhere.
     fn drop_entry(&mut self, key: &str, id: &Id);
+
+    /// Shows up to `most` keys. Only then ringwork notices a key that a message to all partitions has added.
+    #[doc(hidden)]
+    fn visit_keys(&self, most: usize, visit: &mut dyn FnMut(&str)) {
+        let _ = (most, visit);
+    }
+}
+
+/// The entries of an actor without state.
+pub(super) struct NoEntries;
+
+impl<Id, V> Entries<Id, V> for NoEntries {
+    fn entry_ids(&self, _: &str) -> Vec<Id> {
+        Vec::new()
+    }
+
+    fn entry_of(&self, _: &str, _: &Id) -> Option<V> {
+        None
+    }
+
+    fn put_entry(&mut self, _: &str, _: Id, _: V) {}
+
+    fn drop_entry(&mut self, _: &str, _: &Id) {}
 }
 
 macro_rules! maps {
@@ -39,6 +62,10 @@ macro_rules! maps {
                     self.remove(key);
                 }
             }
+
+            fn visit_keys(&self, most: usize, visit: &mut dyn FnMut(&str)) {
+                self.keys().take(most).for_each(|key| visit(key));
+            }
         }
 
         impl<V: Clone $(, $hasher: BuildHasher)?> Entries<(), V> for $map<String, V $(, $hasher)?> {
@@ -56,6 +83,10 @@ macro_rules! maps {
 
             fn drop_entry(&mut self, key: &str, _: &()) {
                 self.remove(key);
+            }
+
+            fn visit_keys(&self, most: usize, visit: &mut dyn FnMut(&str)) {
+                self.keys().take(most).for_each(|key| visit(key));
             }
         }
     };

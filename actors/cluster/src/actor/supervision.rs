@@ -8,6 +8,8 @@ use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCal
 use crate::request::{CallError, Service};
 use actix::{ActorContext, AsyncContext, Context};
 use futures_util::FutureExt;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::ids::ReplicaId;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
@@ -68,6 +70,8 @@ pub(super) struct Inbox<A: ActorModule> {
     /// The vnode has let go of this actor, and may have another one.
     pub(super) is_dismissed: AtomicBool,
     pub(super) run: Arc<ActorRun>,
+    /// Each run has another one, because it may have lost counts of the one before.
+    pub(super) replica_id: ReplicaId,
 }
 
 impl<A: ActorModule> Inbox<A> {
@@ -93,6 +97,10 @@ impl<A: ActorModule> Inbox<A> {
         if changed.insert(key.to_owned()) && changed.len() == 1 {
             self.post(Work::Changed);
         }
+    }
+
+    pub(super) fn is_changed(&self, key: &str) -> bool {
+        locked(&self.changed).contains(key)
     }
 
     /// Removes this key from the changed keys. Returns whether it was one of them.
@@ -138,6 +146,11 @@ pub(super) fn actors<A: ActorModule>() -> Actors<OfActor<A>> {
                 Service::new(service).deliver(delivery).await.map_err(|error| error.to_string())
             })
         },
+        remove_unreadable: |service, key| {
+            Box::pin(async move {
+                Service::new(service).at(key).remove_unreadable().await.map_err(|error| error.to_string())
+            })
+        },
     }
 }
 
@@ -168,8 +181,10 @@ impl<A: ActorModule> Supervisor<A> {
             let (work, queue) = unbounded_channel();
             let (_alive, dismissed) = oneshot::channel();
             let (news_waiting, changed, is_dismissed, run) = Default::default();
-            let inbox =
-                Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed, run });
+            let place = self.place.clone();
+            let replica_id =
+                CallId::of(place.service.node.stamp_above(HybridTime::default())).as_replica_id();
+            let inbox = Arc::new(Inbox { place, work, news_waiting, changed, is_dismissed, run, replica_id });
             self.place.service.node.modules.actors.note_start(
                 A::SERVICE,
                 self.place.partition,

@@ -86,6 +86,11 @@ pub trait Reachable: Any + Send + Sync {
     fn merge_hints(self: Arc<Self>, _: Partition, _: Ownership, _: Vec<Bytes>) -> Later<Result<(), String>> {
         Box::pin(async { Err("this service keeps no hints".to_owned()) })
     }
+    /// Removes the entries of a key that this program cannot read, and counts them. `None` unless it has actors.
+    #[doc(hidden)]
+    fn remove_unreadable(self: Arc<Self>, _key: String) -> Option<Later<Result<usize, String>>> {
+        None
+    }
     /// Begins to carry out jobs, on the calling thread.
     fn start_jobs(self: Arc<Self>);
 }

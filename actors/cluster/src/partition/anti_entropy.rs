@@ -22,6 +22,7 @@ use ringwork_core::repair::exchange::{Answer, NotNow, Question};
 use ringwork_core::repair::listing::{Summing, Wanted, list, pick};
 use ringwork_core::repair::root_comparison::{RootReply, TreeOf, is_valid};
 use ringwork_core::routing::preflist::RingView;
+use ringwork_core::wire::versioned::oldest_written;
 use ringwork_core::wire::{Wire, codec};
 use ringwork_net::Responder;
 use ringwork_net::families::VERSION;
@@ -37,7 +38,12 @@ use tokio::sync::oneshot;
 pub(crate) fn layout<V: Vnode>() -> u32 {
     // 1 was SHA-1 of keys and items, without a key of the cluster.
     const TREES: u32 = 2;
-    TREES << 16 | u32::from(V::Item::VERSION)
+    TREES << 16 | u32::from(oldest_written::<V::Item>())
+}
+
+/// The same for stored trees. They are built again for a new version, whose conversion may change the items.
+pub(crate) fn stored_layout<V: Vnode>() -> u32 {
+    layout::<V>() | u32::from(V::Item::VERSION - oldest_written::<V::Item>()) << 24
 }
 
 /// The replicas of a service on this node, without the module's type. So anti-entropy is compiled once for all modules.

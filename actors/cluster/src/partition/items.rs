@@ -16,7 +16,7 @@ use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_core::routing::preflist::{Judgement, Role};
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_core::wire::{Wire, codec};
+use ringwork_core::wire::versioned;
 use ringwork_platform::locks::locked;
 use ringwork_platform::post::Later;
 use ringwork_store::generations::Generations;
@@ -244,12 +244,9 @@ impl<V: Vnode> Sink<V> for Answer<V> {
 
 /// Decodes items from another node. None may be skipped, because the sender deletes what it has handed over.
 pub(crate) fn decode_items<V: Vnode>(items: &[Bytes]) -> Result<Vec<V::Item>, String> {
-    let decode = |bytes: &Bytes| match bytes.first_chunk().map(|version| u16::from_be_bytes(*version)) {
-        Some(version) if version != V::Item::VERSION => {
-            Err(format!("items of {} come in version {version}, not {}", V::SERVICE, V::Item::VERSION))
-        }
-        _ => codec::decode(bytes.get(2..).unwrap_or_default())
-            .map_err(|error| format!("some items cannot be read as items of {}: {error}", V::SERVICE)),
+    let decode = |bytes: &Bytes| {
+        versioned::decode(bytes)
+            .map_err(|why| format!("some items cannot be read as items of {}: {why}", V::SERVICE))
     };
     items.iter().map(decode).collect()
 }

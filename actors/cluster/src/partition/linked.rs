@@ -12,7 +12,7 @@ use ringwork_core::module::fingerprint::Fingerprints;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
-use ringwork_core::wire::{Wire, codec};
+use ringwork_core::wire::versioned;
 use ringwork_platform::post::Later;
 use ringwork_platform::time::Moment;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -76,8 +76,7 @@ impl<V: Vnode> AnyItem for Erased<V> {
 
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), String> {
         out.clear();
-        out.extend(V::Item::VERSION.to_be_bytes());
-        codec::encode_into(&self.0, out).map_err(|error| error.to_string())
+        versioned::encode_into(&self.0, out).map_err(|error| error.to_string())
     }
 
     fn fingerprint(&self, prints: &Fingerprints, scratch: &mut Vec<u8>) -> Result<[u8; 8], String> {
@@ -115,7 +114,7 @@ impl<V: Vnode> LinkedService for Hosting<V> {
         let kept = V::keeps_deletions_for(&self.0.config);
         ModuleFacts {
             name: V::SERVICE,
-            item_version: V::Item::VERSION,
+            item_version: versioned::oldest_written::<V::Item>(),
             deletions_kept_ms: kept.and_then(|kept| kept.as_millis().try_into().ok()),
             has_jobs: V::OUTBOX.is_some(),
             is_in_memory: V::IN_MEMORY,

@@ -185,6 +185,8 @@ pub struct ReplyTo<V: Vnode> {
     begun: bool,
     /// The receiver compares the page with those of other replicas, so it may lack a write.
     pub(crate) is_compared: bool,
+    /// The receiver needs only the sum of the page's rows.
+    pub(crate) is_summed: bool,
     /// The vnode has given itself this command.
     pub(crate) is_background: bool,
     /// The refusal that is sent if this is dropped before the turn. `None` stands for "the vnode ended".
@@ -203,6 +205,7 @@ impl<V: Vnode> ReplyTo<V> {
             begun: false,
             if_dropped: None,
             is_compared: false,
+            is_summed: false,
             is_background: false,
             cause: trace::current(),
             span: None,
@@ -222,6 +225,7 @@ impl<V: Vnode> ReplyTo<V> {
             begun: false,
             if_dropped: None,
             is_compared: false,
+            is_summed: false,
             is_background: false,
             cause: Cause::default(),
             span: None,

@@ -10,7 +10,7 @@ use crate::partition::late_copies::LateCopies;
 use crate::partition::listings::Listings;
 use crate::partition::messages::{Asked, Lost, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::relay::{self, relay_to};
-use crate::partition::remote::{Ask, decode_answer, encode_request};
+use crate::partition::remote::{Ask, decode_answer, encode_request, formats_of};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::tree_table::TreeTable;
 use crate::partition::vnode::{Actors, FeedTask, VnodeActor};
@@ -20,7 +20,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::metadata::Family;
 use ringwork_core::ids::{NodeId, Partition};
-use ringwork_core::internal::features::FEATURE_CAUSES;
+use ringwork_core::internal::features::{FEATURE_CAUSES, FEATURE_FORMATS};
 use ringwork_core::limits::FRAME_BYTES_MAX;
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -376,14 +376,22 @@ impl<V: Vnode> ServiceCore<V> {
             && let Some(relay) = relay_to(&self.node, &network, entry.node)
         {
             let remaining = deadline.saturating_sub(self.node.clock.moment());
-            let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
+            // The features of the last node are not known here. An earlier release refuses a request with formats.
+            let encode =
+                |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, (sync, true), out);
             return relay::ask(&network, relay, entry.node, remaining, encode, reply);
         }
         let Some(link) = link else { return reply.lost(self.no_connection(entry.node)) };
 
+        let flags = (sync, link.has_feature(FEATURE_FORMATS));
+        if !flags.1
+            && let Err(why) = formats_of::<V>().check_unnamed()
+        {
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
+        }
         if !link.has_feature(FEATURE_PARTS)
             && let Some(bytes) =
-                too_large_for_one_frame(|out| encode_request::<V>(entry.partition, asked, ask, sync, out))
+                too_large_for_one_frame(|out| encode_request::<V>(entry.partition, asked, ask, flags, out))
         {
             let name = self.node.name_of(entry.node);
             let why = SendError::OlderRelease { bytes, max: FRAME_BYTES_MAX };
@@ -412,7 +420,7 @@ impl<V: Vnode> ServiceCore<V> {
                     (families::TRACED_VNODE, Some(id)) => out.extend_from_slice(&id.0.to_be_bytes()),
                     _ => {}
                 }
-                encode_request::<V>(entry.partition, asked, ask, sync, out)
+                encode_request::<V>(entry.partition, asked, ask, flags, out)
             },
             move |answer| match answer {
                 Ok(incoming) => {

@@ -12,26 +12,23 @@ mod handoff;
 pub mod link_feed;
 mod listing;
 mod trees;
+mod turn_host;
 
-use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Asked, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::{MasterMessage, VnodeMaster};
-use ringwork_core::clock::hybrid::{HybridTime, Stamp};
-use ringwork_core::ids::{Dot, Partition};
-use ringwork_core::internal::Horizon;
-use ringwork_core::internal::quarantine::{MethodCall, NamedCall};
+use ringwork_core::ids::Partition;
+use ringwork_core::internal::quarantine::NamedCall;
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
 use ringwork_core::module::store::{StoreError, Write};
-use ringwork_core::module::vnode::{
-    After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
-};
+use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Judgement, Role};
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_core::wire::naming::name_of;
 use ringwork_platform::locks::locked;
 use ringwork_platform::marks::{Mark, Patience};
 use ringwork_platform::post::{Postbox, Posted};
@@ -44,6 +41,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use turn_host::{TurnHost, count_command};
 
 pub use actor::VnodeActor;
 pub(crate) use actor::{Freeze, Route, Stop, Thaw};
@@ -128,63 +126,6 @@ struct OffloadedTurn<V: Vnode> {
     reply: ReplyTo<V>,
     sync: bool,
     reads: Option<Complete>,
-}
-
-struct TurnHost<'a> {
-    node: &'a NodeCore,
-    incarnation: &'a mut Incarnation,
-    minted: bool,
-    service: &'static str,
-    mark: Option<Mark>,
-    /// The command is about all keys, so it goes on in the pool.
-    has_no_key: bool,
-}
-
-impl Host for TurnHost<'_> {
-    fn begin_command(&mut self, key: &[u8], name: &str, arguments: &[u8]) -> Result<(), String> {
-        let call = MethodCall::new(self.service, key, name, MethodCall::digest(arguments));
-        self.node.admit(call).map_err(|barred| barred.why)?;
-        (self.mark, self.has_no_key) = (Some(Mark::set(call, Patience::Replicated)), key.is_empty());
-        Ok(())
-    }
-
-    fn stamp_above(&mut self, above: HybridTime) -> Stamp {
-        self.node.stamp_above(above)
-    }
-
-    fn horizon(&self) -> Option<Horizon> {
-        Some(self.node.horizon())
-    }
-
-    fn retention_of_cluster(&self, setting: &str) -> u64 {
-        self.node.record().current().retention.get(setting).copied().unwrap_or(u64::MAX)
-    }
-
-    fn earlier_run_ms(&self) -> u64 {
-        self.node.modules.times.earlier_run_ms()
-    }
-
-    fn dot(&mut self) -> Dot {
-        self.minted = true;
-        self.incarnation.renew_if_alone(&self.node.old_data, &self.node.randomness);
-        self.incarnation.counter += 1;
-        Dot { actor: self.incarnation.actor, counter: self.incarnation.counter }
-    }
-
-    fn renew_actor(&mut self) -> bool {
-        let was = self.incarnation.actor;
-        if self.incarnation.renew(&self.node.randomness).is_err() {
-            return false;
-        }
-        tracing::warn!(
-            ?was,
-            is = ?self.incarnation.actor,
-            "other nodes have seen later writes of a vnode than its store has: the store is an old copy. The vnode \
-             takes a new replica id"
-        );
-        self.minted = true;
-        true
-    }
 }
 
 /// The result of a turn that succeeded.
@@ -287,9 +228,7 @@ impl<V: Vnode> RunningVnode<V> {
         }
 
         let Incarnation { actor, counter, kept, .. } = state.incarnation;
-        let incarnation = &mut state.incarnation;
-        let mut host =
-            TurnHost { node, incarnation, minted: false, service: V::SERVICE, mark: None, has_no_key: false };
+        let mut host = TurnHost::new(node, &mut state.incarnation, V::SERVICE);
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
@@ -297,8 +236,8 @@ impl<V: Vnode> RunningVnode<V> {
             let value = body(vnode, &mut turn);
             (value, turn.finish())
         }));
-        let TurnHost { minted, mark, .. } = host;
-        let call = mark.filter(|_| host.has_no_key).and_then(Mark::into_call).map(Box::new);
+        let minted = host.minted;
+        let call = host.end(matches!(result, Ok((Ok(_), _))));
 
         match result {
             Ok((Ok(value), effects)) => {
@@ -499,7 +438,13 @@ impl<V: Vnode> RunningVnode<V> {
     }
 
     fn run(&mut self, command: V::Command, reply: ReplyTo<V>, sync: bool, reads: Option<Complete>) {
-        match self.turn(|vnode, turn| vnode.handle_command(command, turn)) {
+        let measured = V::IS_HAND_WRITTEN.then(|| (name_of(&command), self.service.node.clock.moment()));
+        let turn = self.turn(|vnode, turn| vnode.handle_command(command, turn));
+        if let Some((name, begun)) = measured {
+            count_command(&self.service.node, (V::SERVICE, name, &[]), begun, turn.is_ok());
+        }
+
+        match turn {
             Ok(ended) => self.conclude(ended, reply, sync, reads),
             Err(failure) => self.fail(failure, reply),
         }

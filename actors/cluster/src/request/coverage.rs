@@ -5,7 +5,7 @@
 
 mod majority;
 
-use super::Service;
+use super::{CallError, Service};
 use crate::context::losses;
 use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::listings::Slot;
@@ -22,7 +22,7 @@ use ringwork_core::listing::state::{
     CoverageFailure, ListingOptions, ListingState, PageFailure, PageRequest, Step,
 };
 use ringwork_core::module::page::Page;
-use ringwork_core::module::question::Question;
+use ringwork_core::module::question::{Question, Row};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::Refusal;
@@ -83,6 +83,23 @@ impl<'a, V: Vnode> Covering<'a, V> {
         self
     }
 
+    /// Adds up all rows with [`Row::SUM`]; `None` if there is no row. Each vnode sends only its sums, and each key
+    /// counts once, also if a node fails meanwhile.
+    pub async fn sum(self) -> Result<Option<RowOf<V>>, CallError> {
+        const { assert!(RowOf::<V>::SUM.is_some(), "a row that is summed needs `const SUM`") };
+        if self.rows_max.is_some() {
+            return Err(CallError::Wrong("a sum has all rows, so it takes no `rows_max`".to_owned()));
+        }
+
+        let mut listing = self.list().map_err(CallError::Refused)?;
+        listing.sums = Some(Vec::new());
+        while let Some(batch) = listing.next().await {
+            let rows = batch.map_err(failure_of_call)?;
+            debug_assert!(rows.is_empty(), "the rows of each page go to the sum");
+        }
+        Ok(listing.sums.take().and_then(|mut sums| sums.pop()))
+    }
+
     /// Starts the listing: rows in ascending order of their keys, each once. The list is complete if the stream ends
     /// without an error. Each key is read from one replica, so a write that this replica has missed may not appear.
     /// If many listings run, it waits for its turn within its time limit.
@@ -123,7 +140,15 @@ impl<'a, V: Vnode> Covering<'a, V> {
             slot,
             majority_pages: Mutex::default(),
             reported_late: BTreeSet::new(),
+            sums: None,
         })
+    }
+}
+
+pub(super) fn failure_of_call(failure: CoverageFailure) -> CallError {
+    match failure {
+        CoverageFailure::Deadline => CallError::Unknown,
+        uncovered => CallError::Refused(Refusal::Unavailable(uncovered.to_string())),
     }
 }
 
@@ -177,6 +202,8 @@ pub struct Listing<V: Vnode> {
     timer: Option<(Moment, Pin<Box<Sleep>>)>,
     ended: bool,
     slot: Slot,
+    /// Set if the rows are summed. It has the sum so far, once there is one.
+    sums: Option<Vec<RowOf<V>>>,
 }
 
 /// No field is pinned.
@@ -193,7 +220,8 @@ impl<V: Vnode> Listing<V> {
     }
 
     fn ask(&mut self, request: PageRequest) {
-        let reply = ReplyTo::new(self.inbox.clone(), request.ask as usize);
+        let mut reply = ReplyTo::new(self.inbox.clone(), request.ask as usize);
+        reply.is_summed = self.sums.is_some();
         ask_page(self.service.core(), &self.question, &request, reply);
         self.asked.insert(request.ask, request);
     }
@@ -201,9 +229,16 @@ impl<V: Vnode> Listing<V> {
     fn take_answers(&mut self, cx: &mut Context<'_>, now: Moment) {
         let core = self.service.core();
         let majority_pages = self.majority_pages.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let pass_on = |state: &mut ListingState<_>, ask, page: PageResult<V>| match page {
-            Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP) => state.postponed(now, ask, why),
-            page => state.answered(now, ask, page),
+        let mut pass_on = |state: &mut ListingState<_>, ask, page: PageResult<V>| match (page, &mut self.sums)
+        {
+            (Err(PageFailure::Unavailable(why)), _) if why.contains(CATCHING_UP) => {
+                state.postponed(now, ask, why)
+            }
+            (Ok(page), Some(sums)) => {
+                sums.extend(state.take_page(now, ask, page));
+                *sums = Page { rows: std::mem::take(sums), through: None }.summed().rows;
+            }
+            (page, _) => state.answered(now, ask, page),
         };
 
         let answers = std::mem::take(&mut self.inbox.lock().answers);
@@ -245,6 +280,7 @@ impl<V: Vnode> Listing<V> {
         // A listing that waits must take no memory.
         if self.slot.is_waiting() {
             self.state.drop_pages(now);
+            self.sums.iter_mut().for_each(Vec::clear);
             self.asked.clear();
             self.majority_pages = Mutex::default();
             self.inbox = Arc::new(Inbox(Mutex::default()));

@@ -3,11 +3,12 @@
 
 mod writing;
 
+use super::coverage::failure_of_call;
+use super::replicas::GroupOptions;
 use super::{Degraded, Following, FollowingAll, KeyRequest, ReadFailure, Service, done, of_majority};
 use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
-use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::module::item::field::Lease;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::record::{ENDED_KEPT, Record};
@@ -15,7 +16,7 @@ use ringwork_core::module::item::{ItemFields, stored_key};
 use ringwork_core::module::item_module::prepared::Prepared;
 use ringwork_core::module::item_module::ranked::{self, TOP_MAX};
 use ringwork_core::module::item_module::{
-    Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems, Ranking,
+    Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems, Ranking, Runs,
 };
 use ringwork_core::module::question::ItemRow;
 use ringwork_core::module::vnode::Item;
@@ -52,9 +53,16 @@ pub enum CallError {
     /// The call is wrong, and would never work.
     #[error("{0}")]
     Wrong(String),
-    /// The actor has panicked or stopped during the call, as the text says. Treat it like [`Self::Unknown`].
+    /// The actor has panicked or stopped during the call, or its replica has answered in another format, as the text
+    /// says. Treat it like [`Self::Unknown`].
     #[error("{0}; the call may have been done")]
     Aborted(String),
+    /// The write was done. Its reply comes from another version of the program, and does not fit the type here.
+    #[error("the call was done, but its reply cannot be read: {0}")]
+    UnreadableReply(String),
+    /// The program sends a message that its module does not list. Nothing was done.
+    #[error("{0}")]
+    Unlisted(String),
 }
 
 impl From<ImpossibleQuorum> for CallError {
@@ -104,11 +112,7 @@ impl<M: ItemModule> Service<OfItems<M>> {
             Ok(rows) => rows.rows().await,
             Err(refusal) => return Err(CallError::Refused(refusal)),
         };
-        match rows {
-            Ok(rows) => Ok(rows.into_iter().map(ItemRow::into_item).collect()),
-            Err(CoverageFailure::Deadline) => Err(CallError::Unknown),
-            Err(uncovered) => Err(CallError::Refused(Refusal::Unavailable(uncovered.to_string()))),
-        }
+        Ok(rows.map_err(failure_of_call)?.into_iter().map(ItemRow::into_item).collect())
     }
 
     /// The `most` items of the whole cluster with the highest scores, the best one first. Replicas read all their
@@ -117,14 +121,12 @@ impl<M: ItemModule> Service<OfItems<M>> {
         if most > TOP_MAX {
             return Err(CallError::Wrong(format!("the best {most} items: up to {TOP_MAX} are allowed")));
         }
-        if !ItemsCommand::<M::Item>::is_known::<M>(R::NAME) {
-            return Err(CallError::Wrong(format!("{:?} is not in COMMANDS of {}", R::NAME, M::SERVICE)));
-        }
+        const { assert!(Runs::<M>::lists(R::NAME), "this ranking is not in COMMANDS of its module") };
 
         let ask = |group| {
             ranked::ask::<M, R>(&ranking, group, most).map_err(|error| CallError::Wrong(error.to_string()))
         };
-        let mut replies = std::pin::pin!(self.read_groups(ask));
+        let mut replies = std::pin::pin!(self.read_groups(GroupOptions::default(), ask, |_| true));
         let mut best = Vec::new();
         while let Some(reply) = replies.next().await {
             let ItemsReply::Records(records) = reply? else {
@@ -205,9 +207,7 @@ impl<M: ItemModule> At<'_, M> {
     /// Runs a command at one replica, and waits until the others have what it saved.
     pub async fn run<C: Command<M>>(&self, command: C) -> Result<C::Reply, CallError> {
         self.check_key()?;
-        if !ItemsCommand::<M::Item>::is_known::<M>(C::NAME) {
-            return Err(CallError::Wrong(format!("{:?} is not in COMMANDS of {}", C::NAME, M::SERVICE)));
-        }
+        const { assert!(Runs::<M>::lists(C::NAME), "this command is not in COMMANDS of its module") };
         ItemWrite::new(self).run(command).await
     }
 

@@ -2,10 +2,10 @@
 //! read for each partition of the ring.
 
 use super::write::{OnDecline, WriteGather};
-use super::{CallError, KeyRequest, REPLICATE_WITHIN, Service};
+use super::{CallError, Degraded, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::context::losses;
 use crate::partition::messages::ReplyTo;
-use crate::partition::remote::Ask;
+use crate::partition::remote::{ANSWER_UNREADABLE, Ask};
 use crate::partition::vnode::ACTOR_ENDED;
 use futures_util::{Stream, StreamExt, stream};
 use ringwork_core::ids::Partition;
@@ -16,9 +16,26 @@ use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The partitions that are asked at a time.
 const GROUPS_IN_FLIGHT_MAX: usize = 16;
+/// The pause before a partition is asked again whose replica still merges its hints.
+const GROUP_PAUSE: Duration = Duration::from_millis(50);
+
+/// The options of a read of all partitions.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupOptions {
+    /// For all partitions together.
+    pub(crate) within: Duration,
+    pub(crate) degraded: Degraded,
+}
+
+impl Default for GroupOptions {
+    fn default() -> Self {
+        Self { within: Duration::from_secs(10), degraded: Degraded::Refused }
+    }
+}
 
 /// The result of a write as a call returns it.
 pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
@@ -30,9 +47,10 @@ pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
     }
 }
 
-/// The same for a call of an actor, with the reason why a replica has failed.
+/// The same, with the reason why a replica has failed, if that is not a lack of time.
 pub(crate) fn done_or_aborted(verdict: Verdict, failure: Option<String>) -> Result<(), CallError> {
-    match failure.filter(|why| verdict == Verdict::Unknown && why.starts_with(ACTOR_ENDED)) {
+    let is_abort = |why: &String| why.starts_with(ACTOR_ENDED) || why.starts_with(ANSWER_UNREADABLE);
+    match failure.filter(|why| verdict == Verdict::Unknown && is_abort(why)) {
         Some(why) => Err(CallError::Aborted(why)),
         None => done(verdict),
     }
@@ -52,23 +70,33 @@ impl<V: Vnode> Service<V> {
     }
 
     /// Sends each partition a read about the keys that hash to it, and returns the replies in the order of the
-    /// partitions. One complete replica answers each.
+    /// partitions. One complete replica answers each. It is asked again while its reply is not `is_usable`.
     pub(crate) fn read_groups<'a>(
         &'a self,
+        GroupOptions { within, degraded }: GroupOptions,
         command: impl Fn(Partition) -> Result<V::Command, CallError> + 'a,
+        is_usable: fn(&V::Reply) -> bool,
     ) -> impl Stream<Item = Result<V::Reply, CallError>> + 'a {
         let size = self.0.node.ring.load().size();
+        let deadline = self.0.node.clock.moment().saturating_add(within);
+        let left = move || deadline.saturating_sub(self.0.node.clock.moment());
+
         let ask = move |group| {
             let command = command(group);
             async move {
+                let command = command?;
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
-                let request =
-                    KeyRequest { hash: KeyHash::in_partition(size, group), ..self.key(&[]) }.quorum(one);
-                let answered = request.running_method(true).read(command?).await??;
-                if answered.degraded {
-                    Err(CallError::Refused(Refusal::Incomplete))
-                } else {
-                    Ok(answered.reply)
+                loop {
+                    let request = KeyRequest { hash: KeyHash::in_partition(size, group), ..self.key(&[]) };
+                    let request = request.quorum(one).within(left()).running_method(true);
+                    let reply = request.read_unless(degraded, command.clone()).await??;
+                    if is_usable(&reply) {
+                        return Ok(reply);
+                    }
+                    if left() <= 2 * GROUP_PAUSE {
+                        return Err(CallError::Refused(Refusal::Incomplete));
+                    }
+                    tokio::time::sleep(GROUP_PAUSE).await;
                 }
             }
         };

@@ -288,6 +288,17 @@ impl<R: Row> ListingState<R> {
         });
     }
 
+    /// As [`Self::answered`], but returns the rows in place of listing them. No key is in two pages that return rows.
+    #[doc(hidden)]
+    pub fn take_page(&mut self, now: Duration, ask: u64, mut page: Page<R>) -> Vec<R> {
+        let rows = std::mem::take(&mut page.rows);
+        let asked = self.asks.get(&ask).and_then(|(id, _)| self.stretches.get(id)?.asked.as_ref());
+        let counts = asked.is_some_and(|asked| page.check(&asked.bounds).is_ok());
+
+        self.answered(now, ask, Ok(page));
+        if counts { rows } else { Vec::new() }
+    }
+
     /// Processes the reply that a vnode is not ready to list yet. Other vnodes are tried. The reply does not count
     /// toward the failure limit; each second in which no vnode can list does.
     pub fn postponed(&mut self, now: Duration, ask: u64, why: String) {

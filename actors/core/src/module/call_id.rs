@@ -1,6 +1,7 @@
 //! The id of a call: the same at all replicas and for all repeats of the call, and ordered by time.
 
 use crate::clock::hybrid::{HybridTime, Stamp};
+use crate::ids::ReplicaId;
 use crate::module::item::order::Ordered;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -34,6 +35,12 @@ impl CallId {
     #[doc(hidden)]
     pub fn above(self, other: Self) -> Self {
         if self > other { self } else { Self { time: other.time.successor(), ..self } }
+    }
+
+    /// A replica id that is as unique as this id.
+    #[doc(hidden)]
+    pub fn as_replica_id(self) -> ReplicaId {
+        ReplicaId(SipHasher13::new_with_keys(self.origin, self.time.0).hash(&[]))
     }
 
     /// The least id after this one.

@@ -20,6 +20,7 @@ use crate::ids::Partition;
 use crate::knobs;
 use crate::limits::SCAN_STEP_ITEMS_MAX;
 use crate::module::call_id::CallId;
+use crate::module::inspection::Flaw;
 use crate::module::item::prefix_of;
 use crate::module::item::record::ENDED_KEPT;
 use crate::module::keyspace::items::{Items, ItemsError};
@@ -58,6 +59,18 @@ pub trait EntryModule: Sized + Send + Sync + Unpin + 'static {
 
     /// See [`Vnode::actors`].
     fn actors(config: &Self::Config) -> Box<dyn Any + Send + Sync>;
+
+    /// See [`Vnode::inspect`].
+    #[doc(hidden)]
+    fn inspect(_: &Entry) -> Option<Flaw> {
+        None
+    }
+
+    /// See [`Vnode::check_message`].
+    #[doc(hidden)]
+    fn check_message(_name: &str, _body: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// An update that the vnode passes to its actor.
@@ -274,6 +287,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         data_range: |key| KeyRange::prefix(&prefix_of(key)),
         deliver: None,
     });
+    const IS_HAND_WRITTEN: bool = false;
     type Config = M::Config;
     type Command = EntriesCommand<M>;
     type Reply = EntriesReply<M>;
@@ -288,6 +302,14 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
 
     fn actors(config: &M::Config) -> Option<Box<dyn Any + Send + Sync>> {
         Some(M::actors(config))
+    }
+
+    fn inspect(item: &Stored<M>) -> Option<Flaw> {
+        M::inspect(item.entry()?)
+    }
+
+    fn check_message(name: &str, body: &[u8]) -> Result<(), String> {
+        M::check_message(name, body)
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ItemsError> {

@@ -10,7 +10,7 @@ use crate::ids::{ClusterId, Partition};
 use crate::limits::{FINGERPRINT_SCRATCH_BYTES_MAX, N_VAL_MAX, TREE_LEAVES};
 use crate::module::vnode::Item;
 use crate::ring::{KeyHash, RingSize};
-use crate::wire::{WireError, codec};
+use crate::wire::{WireError, versioned};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use siphasher::sip::SipHasher13;
@@ -50,7 +50,13 @@ impl Fingerprints {
     /// only if the item cannot be encoded; such an item could not be sent either.
     pub fn of<I: Item>(&self, item: &I, scratch: &mut Vec<u8>) -> Result<Fingerprint, WireError> {
         scratch.clear();
-        let encoded = codec::encode_into(item.abridged().as_ref().unwrap_or(item), scratch);
+        let encoded =
+            versioned::encode_body(item.abridged().as_ref().unwrap_or(item), scratch).map(|version| {
+                // The same bytes can mean another value in a later version.
+                if version != versioned::oldest_written::<I>() {
+                    scratch.extend_from_slice(&version.to_be_bytes());
+                }
+            });
         let print = Fingerprint(hash(self.items, scratch));
         if scratch.capacity() > FINGERPRINT_SCRATCH_BYTES_MAX {
             *scratch = Vec::new();

@@ -115,14 +115,16 @@ pub struct Runs<M: ItemModule> {
 type DecodeRanking<M> = fn(&[u8]) -> Result<ranked::Score<<M as ItemModule>::Item>, ItemsError>;
 
 enum Work<M: ItemModule> {
-    Command(RunEncoded<M>),
+    /// With what decodes the command without running it.
+    Command(RunEncoded<M>, fn(&[u8]) -> Result<(), String>),
     Ranking(DecodeRanking<M>),
 }
 
 impl<M: ItemModule> Runs<M> {
     /// The entry of the command `C`.
     pub const fn command<C: Command<M>>() -> Self {
-        Self { name: C::NAME, is_repeatable: C::REPEATABLE, work: Work::Command(run::<M, C>) }
+        let check = |body: &[u8]| value::decode::<C>(body).map(drop).map_err(|error| error.to_string());
+        Self { name: C::NAME, is_repeatable: C::REPEATABLE, work: Work::Command(run::<M, C>, check) }
     }
 
     /// The entry of the ranking `R`.
@@ -131,11 +133,21 @@ impl<M: ItemModule> Runs<M> {
     }
 
     fn command_named(name: &str) -> Option<RunEncoded<M>> {
-        if let Work::Command(run) = Self::named(name)?.work { Some(run) } else { None }
+        if let Work::Command(run, _) = Self::named(name)?.work { Some(run) } else { None }
     }
 
     fn ranking_named(name: &str) -> Option<DecodeRanking<M>> {
         if let Work::Ranking(decode) = Self::named(name)?.work { Some(decode) } else { None }
+    }
+
+    /// Whether the module lists a command or ranking with this name.
+    #[doc(hidden)]
+    pub const fn lists(name: &str) -> bool {
+        let mut at = 0;
+        while at < M::COMMANDS.len() && !are_equal(M::COMMANDS[at].name.as_bytes(), name.as_bytes()) {
+            at += 1;
+        }
+        at < M::COMMANDS.len()
     }
 
     fn named(name: &str) -> Option<&'static Self> {
@@ -322,6 +334,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     };
     const FORGETS_BY_STABLE_TIME: bool = true;
     const OUTBOX: Option<Outbox<Self>> = Some(jobs::outbox());
+    const IS_HAND_WRITTEN: bool = false;
     type Config = ();
     type Command = ItemsCommand<M::Item>;
     type Reply = ItemsReply<M::Item>;
@@ -338,6 +351,13 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         self.horizon = turn.horizon();
         turn.later(sweep::EVERY, ItemsCommand::Sweep(Sweep::Look));
         Ok(())
+    }
+
+    fn check_message(name: &str, body: &[u8]) -> Result<(), String> {
+        match Runs::<M>::named(name).map(|runs| &runs.work) {
+            Some(Work::Command(_, check)) => check(body),
+            _ => Err(format!("{} has no command {name:?}", M::SERVICE)),
+        }
     }
 
     fn starts_early(_: &()) -> bool {

@@ -123,6 +123,17 @@ impl PageBounds {
 }
 
 impl<R: Row> Page<R> {
+    /// Replaces the rows by their [sum](Row::SUM).
+    #[doc(hidden)]
+    pub fn summed(self) -> Self {
+        let Some(add) = R::SUM else { return self };
+        let sum = self.rows.into_iter().reduce(|mut sum, row| {
+            add(&mut sum, row);
+            sum
+        });
+        Self { rows: Vec::from_iter(sum), ..self }
+    }
+
     /// Checks that the page is a valid answer to a request with these bounds.
     pub fn check(&self, bounds: &PageBounds) -> Result<(), PageError> {
         let mut before = bounds.after.as_deref();

@@ -5,7 +5,7 @@
 use crate::module::keyspace::Snapshot;
 use crate::module::store::{Flow, KeyRange};
 use crate::module::vnode::{Item, Vnode};
-use crate::wire::{Wire, codec};
+use crate::wire::{Earlier, Wire, codec, versioned};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt::Debug;
@@ -13,6 +13,9 @@ use std::ops::Bound;
 
 /// One line of a listing.
 pub trait Row: Wire + Clone + PartialEq + Debug {
+    /// Adds the second row to the first, for a coverage query that ends with `sum`. The order must not matter.
+    const SUM: Option<fn(&mut Self, Self)> = None;
+
     /// Identifies the row and gives its position in the listing: two rows with the same key are the same row. At most
     /// [`crate::limits::STORE_KEY_BYTES_MAX`] bytes.
     fn key(&self) -> &[u8];
@@ -133,6 +136,10 @@ impl<'de, I: Item> Deserialize<'de> for ItemRow<I> {
 
 impl<I: Item> Wire for ItemRow<I> {
     const VERSION: u16 = I::VERSION;
+    const EARLIER: Option<Earlier<Self>> = Earlier::around::<I>(
+        |version, body| versioned::decode_body(version, body).map(Self::of),
+        |row, out| versioned::encode_earlier(&row.item, out),
+    );
 }
 
 impl<I: Item> Row for ItemRow<I> {

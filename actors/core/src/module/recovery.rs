@@ -6,7 +6,7 @@
 
 use crate::clock::hybrid::HybridTime;
 use crate::module::vnode::Item;
-use crate::wire::codec;
+use crate::wire::versioned;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -157,20 +157,15 @@ pub type Saved = Box<dyn Iterator<Item = Result<Copies, String>>>;
 
 /// Decodes the copies of an item, and joins them.
 pub fn joined<I: Item>(copies: &[Bytes]) -> Result<I, String> {
-    let decode = |copy: &Bytes| match copy.split_first_chunk() {
-        Some((version, item)) if u16::from_be_bytes(*version) == I::VERSION => {
-            codec::decode::<I>(item).map_err(|error| error.to_string())
-        }
-        _ => Err("it has the format of another release".to_owned()),
-    };
+    let decode = |copy: &Bytes| versioned::decode::<I>(copy);
     let (first, others) = copies.split_first().ok_or("it has no copy")?;
     others.iter().try_fold(decode(first)?, |all, copy| Ok(all.join(decode(copy)?)))
 }
 
 /// The reverse of [`joined`].
 pub fn encoded<I: Item>(item: &I) -> Result<Bytes, String> {
-    let mut bytes = I::VERSION.to_be_bytes().to_vec();
-    codec::encode_into(item, &mut bytes).map_err(|error| error.to_string())?;
+    let mut bytes = Vec::new();
+    versioned::encode_into(item, &mut bytes).map_err(|error| error.to_string())?;
     Ok(bytes.into())
 }
 
@@ -192,6 +187,22 @@ pub struct Found {
 }
 
 impl Found {
+    /// Takes the result of a dry run after this one. The items that it would add again have not come back.
+    pub fn note_absorbed(&mut self, mut again: Self) {
+        let Some(missing) = again.counts.remove(&Finding::Added) else { return };
+        let Some(mut added) = self.counts.remove(&Finding::Added) else { return };
+
+        let absorbed = missing.items.min(added.items);
+        added.items -= absorbed;
+        added.examples.retain(|name| !missing.examples.contains(name));
+        self.counts.extend((added.items > 0).then_some((Finding::Added, added)));
+
+        let unsupported = self.counts.entry(Finding::Unsupported).or_default();
+        unsupported.items += absorbed;
+        unsupported.examples.extend(missing.examples);
+        unsupported.examples.truncate(EXAMPLES_MAX);
+    }
+
     fn count(&mut self, finding: Finding, name: &dyn Fn() -> String) {
         let count = self.counts.entry(finding).or_default();
         count.items += 1;

@@ -11,6 +11,7 @@ use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Dot, Partition};
 use crate::limits::{LATER_COMMANDS_MAX, SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::horizon::Horizon;
+use crate::module::inspection::Flaw;
 use crate::module::keyspace::{Keyspace, Snapshot};
 use crate::module::outbox::Outbox;
 use crate::module::question::Question;
@@ -161,6 +162,10 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// Set if the module has timers, messages and effects.
     #[doc(hidden)]
     const OUTBOX: Option<Outbox<Self>> = None;
+    /// False for ringwork's own implementations. The commands of all others are measured by their names, and an
+    /// undelete verifies that their `merge` has taken the items.
+    #[doc(hidden)]
+    const IS_HAND_WRITTEN: bool = true;
     /// Settings for the operator.
     type Config: Clone + Send + Sync + 'static;
     /// All requests to the module, as one enum.
@@ -352,6 +357,20 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     fn actors(config: &Self::Config) -> Option<Box<dyn Any + Send + Sync>> {
         let _ = config;
         None
+    }
+
+    /// Checks the parts of a stored item that are decoded only when they are used.
+    #[doc(hidden)]
+    fn inspect(item: &Self::Item) -> Option<Flaw> {
+        let _ = item;
+        None
+    }
+
+    /// Decodes a waiting timer or message for this module, without running it.
+    #[doc(hidden)]
+    fn check_message(name: &str, body: &[u8]) -> Result<(), String> {
+        let _ = (name, body);
+        Err(format!("{} takes no messages", Self::SERVICE))
     }
 
     /// Called last when the vnode stops without an error.

@@ -16,7 +16,7 @@ use crate::module::keyspace::Snapshot;
 use crate::module::store::{Flow, KeyRange};
 use crate::module::vnode::{Item, Vnode};
 use crate::ring::RingSize;
-use crate::wire::{Wire, codec};
+use crate::wire::versioned;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -286,8 +286,8 @@ pub fn pick<V: Vnode>(
         let mut found = None;
         V::fold(snapshot, &range, &mut |item: V::Item| {
             if groups.of(item.routing_key()) == Some(group) {
-                let mut bytes = V::Item::VERSION.to_be_bytes().to_vec();
-                found = codec::encode_into(&item, &mut bytes).is_ok().then_some(bytes);
+                let mut bytes = Vec::new();
+                found = versioned::encode_into(&item, &mut bytes).is_ok().then_some(bytes);
             }
             Flow::Break(())
         })?;

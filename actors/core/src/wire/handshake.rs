@@ -43,6 +43,8 @@ pub(crate) const FEATURE_CAUSES: u64 = 1 << 10;
 pub(crate) const FEATURE_TUNNELS: u64 = 1 << 11;
 /// The other crates have it from `internal::features`, which also has the bits before and after it.
 pub(crate) const HELLO_IS_REVERSED: u64 = 1 << 15;
+/// The other crates have it from `internal::features`.
+pub(crate) const FEATURE_FORMATS: u64 = 1 << 17;
 /// The features of this release, one bit each.
 pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_REPEATED_COMMANDS
@@ -52,7 +54,8 @@ pub const FEATURES: u64 = FEATURE_PARTS
     | FEATURE_SINGLE_UPDATES
     | FEATURE_LARGE_CLUSTERS
     | FEATURE_CAUSES
-    | FEATURE_TUNNELS;
+    | FEATURE_TUNNELS
+    | FEATURE_FORMATS;
 /// The format version of `Hello` and `Welcome`.
 const LAYOUT: u16 = 1;
 

@@ -1,17 +1,14 @@
 //! Replaces the program of a simulated cluster node by node.
 
 use super::Rehearsal;
-use super::{Client, POLL, run_with_faults};
+use super::{Client, run_with_faults};
 use crate::service::registration::HostEntities;
 use crate::service::routes::Registered;
 use ringwork_runtime::node::NodeBuilder;
+use ringwork_sim::internal::replace_nodes;
 use ringwork_sim::world::World;
 use std::cell::Cell;
 use std::rc::Rc;
-use tokio::time::sleep;
-
-/// How often the rollout looks whether a node serves again, before it goes on without it.
-const POLLS_MAX: usize = 4;
 
 pub(super) struct Rollout {
     pub(super) host: Box<dyn Fn(NodeBuilder) -> NodeBuilder>,
@@ -32,22 +29,7 @@ impl Rollout {
     }
 
     pub(super) async fn run(self: Rc<Self>, world: Rc<World>) {
-        let (third, nodes) = (world.plan().faults_for / 3, world.plan().nodes());
-        sleep(third).await;
-        self.has_begun.set(true);
-
-        for number in 1..=nodes {
-            let machine = world.machine(number);
-            if machine.is_up() && machine.ended().is_none() {
-                world.note(&format!("{} gets the new program", machine.name()));
-                machine.kill(&world.around).await;
-                world.start(number);
-                for _ in (0..POLLS_MAX).take_while(|_| !machine.serves()) {
-                    sleep(POLL).await;
-                }
-            }
-            sleep(third / u32::from(nodes)).await;
-        }
+        replace_nodes(&world, || self.has_begun.set(true)).await;
         self.has_ended.set(true);
     }
 }

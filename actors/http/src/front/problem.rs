@@ -441,6 +441,11 @@ impl From<CallError> for Problem {
             CallError::Refused(refusal) => Self::refused(&refusal),
             CallError::Conflict => Self::conflict("other-value", error.to_string()),
             CallError::Wrong(why) => Self::bad_request("bad-call", why),
+            CallError::Unlisted(why) => Self::failed(why),
+            CallError::UnreadableReply(_) => {
+                let title = "The reply cannot be read";
+                Self::new(StatusCode::INTERNAL_SERVER_ERROR, "unreadable-reply", title, error.to_string())
+            }
             // This includes variants added later, for which it is unsafe to claim that nothing was done.
             _ => Self::unknown(error.to_string()),
         }

@@ -3,7 +3,7 @@
 use super::admin::{self, handoff, revocation, setting, user};
 use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{activity, compact, health, history, outbox, overview, programs, quarantine, safety};
+use super::{activity, compact, health, history, outbox, overview, programs, quarantine, safety, unreadable};
 use ringwork_cluster::backup::PAGE_BYTES_MAX;
 use ringwork_cluster::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
@@ -127,6 +127,10 @@ fn transfers(api: &mut Api) {
     api.route("GET /admin/quarantine", "The calls that have crashed a node").answers::<QuarantinedCalls>(200);
     let release = api.route("POST /admin/quarantine/release", "Lets one of them run again, or all");
     release.may_take::<ReleaseBody>().answers::<QuarantinedCalls>(200);
+
+    let remove = api
+        .route("POST /admin/modules/remove-unreadable", "Removes the unreadable entries of an actor's key");
+    remove.takes::<unreadable::UnreadableKey>().answers::<unreadable::RemovedEntries>(200);
 }
 
 fn data(api: &mut Api) {

@@ -3,7 +3,7 @@
 
 use super::archive::Chosen;
 use super::extract::{Extract, Part, matches_nothing};
-use super::files::{Layers, Missing};
+use super::files::{Copies, Layers, Missing};
 use super::replicas::{Needed, Replicas};
 use super::restoring::wanted;
 use super::storage::{PathOrUrl, StorageArguments};
@@ -78,9 +78,19 @@ pub(super) fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, 
     Ok(metadata)
 }
 
-enum Items<'a> {
+/// The items of a module in a cluster, or in a backup.
+pub(super) enum Items<'a> {
     Live(Replicas<'a>),
     Stored(Layers),
+}
+
+impl Items<'_> {
+    pub(super) async fn next(&mut self, progress: &mut Progress) -> Result<Option<Copies>, CliError> {
+        match self {
+            Self::Live(replicas) => replicas.next(progress).await,
+            Self::Stored(layers) => layers.next(),
+        }
+    }
 }
 
 type Prefix = (String, Vec<u8>);
@@ -127,10 +137,7 @@ impl Lines<'_> {
         let mut exporter = portable.map(|portable| (portable.exporter)(metadata));
 
         loop {
-            let next = match items {
-                Items::Live(replicas) => replicas.next(&mut self.progress).await?,
-                Items::Stored(layers) => layers.next()?,
-            };
+            let next = items.next(&mut self.progress).await?;
             let Some((key, copies)) = next.filter(|(key, _)| key.starts_with(prefix)) else { return Ok(()) };
             let Some(exporter) = &mut exporter else {
                 self.unmatched.retain(|(_, chosen)| chosen.iter().all(|(of, _)| of != module));

@@ -17,10 +17,11 @@ use super::{RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::internal::advice::PROGRAM;
-use ringwork_core::module::recovery::{Found, Goal, Recovery, Saved};
+use ringwork_core::internal::inspection::DataRules;
+use ringwork_core::module::recovery::{Finding, Found, Goal, Recovery, Saved};
 use ringwork_server::command::client::{CliError, NodeClient, json_line, write_line};
 use ringwork_server::command::progress::Progress;
-use ringwork_server::modules::{BeginRecovery, Modules};
+use ringwork_server::modules::Modules;
 use ringwork_server::operate::backup::routes::{Contents, ENTRIES_MAX, Entry, RESTORE_METADATA};
 use ringwork_server::operate::backup::{RecoveredPart, Renew, Restorable};
 use ringwork_server::settings::{Settings, Sources};
@@ -42,7 +43,7 @@ struct Part<'a> {
 struct Recovering<'a> {
     client: &'a NodeClient,
     arguments: &'a RestoreArguments,
-    recoveries: Vec<(&'static str, BeginRecovery)>,
+    recoveries: Vec<DataRules>,
     directory: Directory,
     chain: Vec<Manifest>,
     metadata: &'a [Entry],
@@ -66,7 +67,7 @@ pub(super) async fn recover(
     }
     let sources = Sources { file: arguments.config.clone(), ..Sources::default() };
     let loaded = Settings::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?;
-    let recoveries = modules.recoveries(&loaded.settings);
+    let recoveries = modules.data_rules(&loaded.settings);
 
     let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let (mut part, only) =
@@ -212,7 +213,11 @@ impl<'a> Recovering<'a> {
 
         note().await?;
         for part in &parts {
-            let compared = self.compare(part, &cluster, goal, is_dry, report.of_module(part.module)).await;
+            let found = report.of_module(part.module);
+            let compared = match self.compare(part, &cluster, goal, is_dry, found).await {
+                Ok(()) if !is_dry => self.verify(part, &cluster, goal, found).await,
+                compared => compared,
+            };
             compared.map_err(|error| {
                 CliError::Failed(format!("{error}. It is not finished, and can be run again"))
             })?;
@@ -380,13 +385,34 @@ impl<'a> Recovering<'a> {
             let part = RecoveredPart::new(goal, saved, [saved_metadata, metadata], part.prefix.clone());
             return Ok(recover(part));
         }
-        match self.recoveries.iter().find(|(service, _)| *service == module) {
-            Some((_, begin)) => Ok(begin(goal, saved)),
+        match self.recoveries.iter().find(|rules| rules.service == module) {
+            Some(rules) => Ok((rules.begin_recovery)(goal, saved)),
             None => Err(CliError::Failed(format!(
                 "this program has no module {module}. Use the nodes' program, with --config if the module needs \
                  settings, or use --only"
             ))),
         }
+    }
+
+    /// The `merge` of a hand-written vnode can absorb an item, as under a mark that deletes a range. That is only seen
+    /// afterwards, when the item is still missing.
+    async fn verify(
+        &self,
+        part: &Part<'_>,
+        cluster: &Contents,
+        goal: Goal,
+        found: &mut Found,
+    ) -> Result<(), CliError> {
+        let may_absorb =
+            self.recoveries.iter().any(|rules| rules.service == part.module && rules.is_hand_written);
+        if !may_absorb || !found.counts.contains_key(&Finding::Added) {
+            return Ok(());
+        }
+
+        let mut again = Found::default();
+        self.compare(part, cluster, goal, true, &mut again).await?;
+        found.note_absorbed(again);
+        Ok(())
     }
 
     async fn compare(

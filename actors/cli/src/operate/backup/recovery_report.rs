@@ -57,7 +57,8 @@ impl Report {
         match self.total(Finding::Unsupported) {
             0 => Ok(()),
             count => Err(CliError::Failed(format!(
-                "{count} of the items cannot be recovered: their module has to implement Item::rolled_back"
+                "{count} of the items cannot be recovered: their module has to implement Item::rolled_back, or its \
+                 merge has absorbed them"
             ))),
         }
     }

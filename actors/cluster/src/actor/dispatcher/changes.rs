@@ -176,6 +176,12 @@ impl<A: ActorModule> Dispatcher<A> {
         actor: &mut A,
         run: impl FnOnce(&mut A) -> T,
     ) -> Result<T, Handled> {
+        let has_changed = || {
+            Handled::Wrong("a read has changed an entry; list its message as at_first or at_all".to_owned())
+        };
+        if matches!(mode, Mode::Group(_)) {
+            return self.watch_all_keys(actor, run).ok_or_else(has_changed);
+        }
         if mode != Mode::Read || !(knobs::checks_all() || self.versions.borrow().is_small(key)) {
             return Ok(run(actor));
         }
@@ -200,7 +206,7 @@ impl<A: ActorModule> Dispatcher<A> {
 
         after.into_values().for_each(|(id, _)| actor.entries().drop_entry(key, &id));
         before.into_values().for_each(|(id, value)| actor.entries().put_entry(key, id, value));
-        Err(Handled::Wrong("a read has changed an entry; list its message as at_first or at_all".to_owned()))
+        Err(has_changed())
     }
 }
 

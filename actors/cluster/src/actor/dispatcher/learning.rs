@@ -4,6 +4,8 @@
 use super::{Dispatcher, decode_id};
 use crate::actor::encoding;
 use crate::actor::{ActorModule, Entries};
+use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::quarantine::shown_key;
 use ringwork_core::module::entries::{Entry, EntryUpdate, Mode};
 use ringwork_core::module::item::{prefix_of, type_name};
 use ringwork_core::ring::KeyHash;
@@ -104,15 +106,17 @@ impl<A: ActorModule> Dispatcher<A> {
     /// The error for a call that is about an entry which cannot be read.
     pub(super) fn why_unreadable(&self, key: &Blob, mode: Mode) -> Option<String> {
         let unreadable = Some(self.unreadable.borrow()).filter(|unreadable| !unreadable.is_empty())?;
-        let (_, why) = if let Mode::Group(group) = mode {
+        let ((key, _), why) = if let Mode::Group(group) = mode {
             let size = self.node().ring.load().size();
             unreadable.iter().find(|((of, _), _)| size.partition_of(&KeyHash::of(A::SERVICE, of)) == group)?
         } else {
             unreadable.range((key.clone(), Blob::default())..).next().filter(|((of, _), _)| of == key)?
         };
         Some(format!(
-            "a stored entry of {} cannot be read as {}: {why}. A new field needs #[serde(default)]",
+            "a stored entry of {} with the key {} cannot be read as {}: {why}. A new field needs #[serde(default)]; \
+             '{PROGRAM} modules remove-unreadable' removes such entries",
             A::SERVICE,
+            shown_key(key),
             type_name::<A::Entry>()
         ))
     }

@@ -15,6 +15,7 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
     Answer, Change, EntriesCommand, Entry, EntryUpdate, Handled, Mode, Page, Stored, Writer,
 };
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::spawner::spawn;
@@ -137,8 +138,14 @@ impl<A: ActorModule> Dispatcher<A> {
 
         // Unchecked, a value gets a version that loses against every unseen write. A tombstone with such an old version
         // could expire before it has reached the other replicas.
-        let writer = Writer::without_call(begun, pages.is_ok());
+        let is_planted = planted(Mutant::StoreUnchecked);
+        let writer = if is_planted {
+            Writer::new(begun, true, false)
+        } else {
+            Writer::without_call(begun, pages.is_ok())
+        };
         let pages = match pages {
+            _ if is_planted => Vec::new(),
             Ok(pages) => pages,
             Err(error) if found.iter().any(|(_, value)| value.is_none()) => return Err(error.into()),
             Err(_) => Vec::new(),
@@ -171,7 +178,7 @@ impl<A: ActorModule> Dispatcher<A> {
         self.inbox.place.unasked().finish(self.commit_of(items, Vec::new(), is_forwarded));
     }
 
-    fn commit_of(
+    pub(super) fn commit_of(
         &self,
         items: Vec<Stored<Hosted<A>>>,
         restore: Vec<Blob>,

@@ -1,17 +1,23 @@
 //! Encoding of requests for a page of a listing from a vnode on another node. This module decides the layout, and
 //! refuses requests for more than a page.
 
+use super::{
+    WITH_FORMATS, formats_differ, read_value, unreadable, with_version, with_versions, without_versions,
+};
 use crate::partition::messages::{Asked, PageAsk, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::Formats;
+use ringwork_core::internal::features::FEATURE_FORMATS;
 use ringwork_core::module::page::{Page, PageBounds};
 use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_core::wire::{Wire, WireError, codec};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, WireError, codec, versioned};
 use ringwork_net::families::{self, VERSION};
 use ringwork_net::{Channel, Responder};
 use ringwork_platform::locks::locked;
@@ -23,8 +29,14 @@ type RowOf<V> = <<V as Vnode>::Question as Question<V>>::Row;
 
 /// Follows the question if the page will be compared with those of other replicas.
 const COMPARED: &[u8] = &[1];
+/// Follows it if only the sum of the rows is needed.
+const SUMMED: &[u8] = &[2];
 
-/// The head of the request. The encoded question follows.
+const fn formats_of<V: Vnode>() -> Formats {
+    Formats::of::<V::Question, RowOf<V>, V::Item>()
+}
+
+/// The head of the request. The encoded question follows. A question with formats follows as a block, with these.
 #[derive(Serialize, Deserialize)]
 pub struct PageHead {
     /// The name of the service that is listed.
@@ -43,6 +55,8 @@ enum PageReply<R> {
     Moved(Ownership),
     Refused(Refusal),
     Failed(String),
+    /// For a node with other formats. Each row begins with its version.
+    Versioned(Page<Blob>),
 }
 
 /// Decodes the head of a request for a page. The rest is for the service named in it.
@@ -63,17 +77,28 @@ fn decode_page<V: Vnode>(bytes: &[u8]) -> VnodeAnswer<V> {
         Ok(PageReply::Moved(ownership)) => VnodeAnswer::Moved(ownership),
         Ok(PageReply::Refused(refusal)) => VnodeAnswer::Refused(refusal),
         Ok(PageReply::Failed(why)) => VnodeAnswer::Failed(why),
-        Err(error) => VnodeAnswer::Failed(format!("its page cannot be read: {error}")),
+        Ok(PageReply::Versioned(Page { rows, through })) => {
+            without_versions(&rows).map_or_else(unreadable, |rows| VnodeAnswer::Page(Page { rows, through }))
+        }
+        Err(error) => unreadable(error.to_string()),
     }
 }
 
 /// Sends the page over the connection that the request came from.
-struct PageSink(Mutex<Option<Responder>>);
+struct PageSink {
+    respond: Mutex<Option<Responder>>,
+    /// The sender has other formats.
+    is_versioned: bool,
+}
 
 impl<V: Vnode> Sink<V> for PageSink {
     fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
-        let Some(respond) = locked(&self.0).take() else { return };
+        let Some(respond) = locked(&self.respond).take() else { return };
         let response: PageReply<RowOf<V>> = match answer {
+            VnodeAnswer::Page(Page { rows, through }) if self.is_versioned => match with_versions(&rows) {
+                Ok(rows) => PageReply::Versioned(Page { rows, through }),
+                Err(error) => PageReply::Failed(error.to_string()),
+            },
             VnodeAnswer::Page(page) => PageReply::Page(page),
             VnodeAnswer::Moved(ownership) => PageReply::Moved(ownership),
             VnodeAnswer::Refused(refusal) => PageReply::Refused(refusal),
@@ -107,16 +132,27 @@ impl<V: Vnode> ServiceCore<V> {
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
         };
 
+        let takes_formats = network.has_feature(entry.node, Channel::Request, FEATURE_FORMATS);
+        if !takes_formats && let Err(why) = formats_of::<V>().check_unnamed() {
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
+        }
+
+        let names_formats = takes_formats && !formats_of::<V>().is_first();
         let head = PageHead {
             service: V::SERVICE.to_owned(),
-            question_version: V::Question::VERSION,
+            question_version: if names_formats { WITH_FORMATS } else { V::Question::VERSION },
             row_version: RowOf::<V>::VERSION,
             partition: entry.partition,
             ownership: entry.possession,
             bounds: ask.bounds,
         };
         let question = ask.question;
-        let suffix = if reply.is_compared { COMPARED } else { &[] };
+        let suffix = match () {
+            () if reply.is_compared => COMPARED,
+            // An earlier release sends the rows, and they are summed here.
+            () if reply.is_summed && takes_formats => SUMMED,
+            () => &[],
+        };
 
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
@@ -128,7 +164,11 @@ impl<V: Vnode> ServiceCore<V> {
             deadline.saturating_sub(self.node.clock.moment()),
             |out| {
                 codec::encode_into(&head, out)?;
-                codec::encode_into(&question, out)?;
+                if names_formats {
+                    codec::encode_into(&(formats_of::<V>(), with_version(&question)?), out)?;
+                } else {
+                    codec::encode_into(&question, out)?;
+                }
                 out.extend(suffix);
                 Ok(())
             },
@@ -160,32 +200,53 @@ impl<V: Vnode> ServiceCore<V> {
         deadline: Moment,
         respond: Responder,
     ) {
-        let (question, is_compared) = match read_question::<V>(&head, payload) {
+        let takes_formats = respond.has_feature(FEATURE_FORMATS);
+        let (question, is_versioned, suffix) = match read_question::<V>(&head, payload, takes_formats) {
             Ok(read) => read,
             Err(why) => {
                 self.node.telemetry.requests_unreadable.increment();
                 return refuse_page(respond, format!("the request for a page cannot be read: {why}"));
             }
         };
-        let mut reply = ReplyTo::new(Arc::new(PageSink(Mutex::new(Some(respond)))), 0);
-        reply.is_compared = is_compared;
+        let mut reply =
+            ReplyTo::new(Arc::new(PageSink { respond: Mutex::new(Some(respond)), is_versioned }), 0);
+        reply.is_compared = suffix == COMPARED;
+        reply.is_summed = suffix == SUMMED;
         let ask = PageAsk { question, bounds: head.bounds };
         self.post_page(head.partition, head.ownership, ask, reply, deadline);
     }
 }
 
-/// The question, and whether its page will be compared.
-fn read_question<V: Vnode>(head: &PageHead, payload: &[u8]) -> Result<(V::Question, bool), String> {
-    let known = [(head.question_version, V::Question::VERSION), (head.row_version, RowOf::<V>::VERSION)];
-    if let Some((other, _)) = known.into_iter().find(|(theirs, ours)| theirs != ours) {
-        return Err(WireError::Version(other).to_string());
-    }
+/// The question, whether its sender has other formats, and what follows it.
+fn read_question<'a, V: Vnode>(
+    head: &PageHead,
+    payload: &'a [u8],
+    takes_formats: bool,
+) -> Result<(V::Question, bool, &'a [u8]), String> {
     head.bounds.check().map_err(|error| error.to_string())?;
+    let differs = |theirs| formats_differ::<V::Question, RowOf<V>, V::Item>(theirs, false);
 
-    let (question, length) = codec::decode_front(payload).map_err(|error| error.to_string())?;
-    match payload.get(length..) {
-        Some([]) => Ok((question, false)),
-        Some(COMPARED) => Ok((question, true)),
+    let (question, is_versioned, length) = if head.question_version == WITH_FORMATS {
+        let ((theirs, question), length): ((_, Blob), _) =
+            codec::decode_front(payload).map_err(|error| error.to_string())?;
+        (versioned::decode(&question)?, differs(Some(theirs))?, length)
+    } else if takes_formats && !formats_of::<V>().is_first() {
+        // The question may have an earlier version, so its length is not known. Only a suffix can follow it.
+        let is_versioned = differs(Some(Formats::FIRST))?;
+        let read = |length| read_value(head.question_version, &payload[..length]).map(|it| (it, length));
+        let (question, length) = read(payload.len()).or_else(|_| read(payload.len().saturating_sub(1)))?;
+        (question, is_versioned, length)
+    } else {
+        let known = [(head.question_version, V::Question::VERSION), (head.row_version, RowOf::<V>::VERSION)];
+        if let Some((other, _)) = known.into_iter().find(|(theirs, ours)| theirs != ours) {
+            return Err(WireError::Version(other).to_string());
+        }
+        let (question, length) = codec::decode_front(payload).map_err(|error| error.to_string())?;
+        (question, differs(None)?, length)
+    };
+
+    match &payload[length..] {
+        suffix @ ([] | COMPARED | SUMMED) => Ok((question, is_versioned, suffix)),
         _ => Err(WireError::Length { expected: length, found: payload.len() }.to_string()),
     }
 }

@@ -34,7 +34,11 @@ pub(crate) struct Actors<V: Vnode> {
     /// Prepares a commit for a vnode whose actor has not made the changes itself.
     pub(crate) forward: fn(&mut V::Command),
     pub(crate) deliver: Deliver<V>,
+    pub(crate) remove_unreadable: RemoveUnreadable<V>,
 }
+
+/// Removes the entries of a key that this program cannot read, and counts them.
+type RemoveUnreadable<V> = fn(Arc<ServiceCore<V>>, String) -> Later<Result<usize, String>>;
 
 /// Has an actor handle a timer or message.
 type Deliver<V> = fn(Arc<ServiceCore<V>>, Delivery) -> Later<Result<(), String>>;

@@ -55,7 +55,11 @@ impl<V: Vnode> RunningVnode<V> {
                 }
 
                 let PageAsk { question, bounds } = ask;
-                let read = || read_page::<V>(&snapshot, &question, &bounds, partition, size);
+                let is_summed = reply.is_summed;
+                let read = || {
+                    let page = read_page::<V>(&snapshot, &question, &bounds, partition, size);
+                    page.map(|page| if is_summed { page.summed() } else { page })
+                };
                 reply.answer(match catch_unwind(AssertUnwindSafe(read)) {
                     Ok(Ok(page)) => VnodeAnswer::Page(page),
                     Ok(Err(error)) => VnodeAnswer::Refused(Refusal::Unavailable(error.to_string())),

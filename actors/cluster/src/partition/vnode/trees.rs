@@ -4,7 +4,7 @@
 
 use super::{RunningVnode, VnodeActor};
 use crate::context::node_core::NodeCore;
-use crate::partition::anti_entropy::layout;
+use crate::partition::anti_entropy::stored_layout;
 use actix::Handler;
 use bytes::Bytes;
 use ringwork_core::ids::Partition;
@@ -83,7 +83,7 @@ impl Trees {
             return Ok(None);
         }
         let groups = groups(node, V::SERVICE, partition);
-        let layout = layout::<V>();
+        let layout = stored_layout::<V>();
         host.listen(groups);
 
         let mut empty = true;

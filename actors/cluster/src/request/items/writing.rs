@@ -4,7 +4,8 @@
 use super::{At, CallError, Id, done};
 use crate::request::write::OnDecline;
 use crate::request::{
-    Degraded, KeyRequest, Objections, ReadFailure, WriteResult, are_writes_ordered, freshness,
+    Degraded, KeyRequest, Objections, ReadFailure, WriteResult, are_writes_ordered, done_or_aborted,
+    freshness,
 };
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::module::call_id::CallId;
@@ -16,6 +17,7 @@ use ringwork_core::routing::quorum::{Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{WireError, codec};
 use ringwork_platform::time::Moment;
+use serde::de::DeserializeOwned;
 
 /// The most reads before a write. More than one are needed if replicas differ and items name other items.
 const READS_MAX: usize = 4;
@@ -32,8 +34,12 @@ fn wrong(error: WireError) -> CallError {
     CallError::Wrong(error.to_string())
 }
 
-fn reply_of<R>(written: WriteResult<R>) -> Result<R, CallError> {
-    done(written.verdict)?;
+fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<R, CallError> {
+    prepared::decode(reply).map_err(|error| CallError::UnreadableReply(error.to_string()))
+}
+
+fn reply_of<R>(written: WriteResult<R>, objections: &mut Objections<R>) -> Result<R, CallError> {
+    done_or_aborted(written.verdict, objections.failure.take())?;
     written.reply.ok_or(CallError::Unknown)
 }
 
@@ -50,6 +56,11 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
         let At { service, key, options, .. } = self.at;
         let left = self.deadline.saturating_sub(service.core().node.clock.moment());
         service.key(key.as_ref()).quorum(*options).within(left)
+    }
+
+    async fn run_at_one(&self, command: ItemsCommand<M::Item>) -> Result<ItemsReply<M::Item>, CallError> {
+        let mut objections = Objections::default();
+        reply_of(self.request().run_checked(command, &mut objections).await?, &mut objections)
     }
 
     /// A stamp that is later than everything that was read.
@@ -102,7 +113,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
                 self.unprepared(command.map_err(|error| CallError::Wrong(error.to_string()))?).await?
             }
         };
-        prepared::decode(&reply).map_err(wrong)
+        decode_reply(&reply)
     }
 
     /// Saves an item, and returns what is stored then.
@@ -111,7 +122,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
             Some(reply) => reply,
             None => self.unprepared(ItemsCommand::Save(Box::new(item))).await?,
         };
-        prepared::decode(&reply).map_err(wrong)
+        decode_reply(&reply)
     }
 
     /// With one copy on a single node, the replica that runs the write has all that a read could find.
@@ -135,7 +146,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
         loop {
             let write =
                 prepared.write(self.at.key.as_ref(), self.stamp(&prepared), may_run_twice).map_err(wrong)?;
-            let ItemsReply::Ran(applied) = reply_of(self.request().run(write).await?)? else {
+            let ItemsReply::Ran(applied) = self.run_at_one(write).await? else {
                 return Ok(None);
             };
             match codec::decode(&applied) {
@@ -157,7 +168,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
     /// Writes as earlier releases do, because the replica runs one of them.
     async fn unprepared(&self, command: ItemsCommand<M::Item>) -> Result<Blob, CallError> {
         let name = if let ItemsCommand::Run { name, .. } = &command { name.clone() } else { String::new() };
-        match reply_of(self.request().run(command).await?)? {
+        match self.run_at_one(command).await? {
             ItemsReply::Ran(reply) => Ok(reply),
             ItemsReply::Saved(item) => codec::encode(&item).map(Blob::from).map_err(wrong),
             _ => {
@@ -180,7 +191,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
         let command = Prepared::vote(vote.clone(), stamp).map_err(wrong)?;
         let mut objections = Objections::default();
         if let ItemsReply::Ran(applied) =
-            reply_of(self.request().run_checked(command, &mut objections).await?)?
+            reply_of(self.request().run_checked(command, &mut objections).await?, &mut objections)?
         {
             return Ok(
                 matches!(codec::decode(&applied), Ok(Applied::Done(_))) && objections.declined.is_none()

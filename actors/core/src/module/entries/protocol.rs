@@ -86,6 +86,21 @@ impl CallHead {
         }
     }
 
+    /// Lets a message to all partitions leave out the entries that cannot be read. Such a message compares no replicas,
+    /// so that field says it, and earlier releases can still decode the call.
+    #[doc(hidden)]
+    pub fn skip_unreadable(&mut self) {
+        if let Mode::Group(group) = self.mode {
+            self.compared = vec![group];
+        }
+    }
+
+    /// See [`Self::skip_unreadable`].
+    #[doc(hidden)]
+    pub fn skips_unreadable(&self) -> bool {
+        matches!(self.mode, Mode::Group(_)) && !self.compared.is_empty()
+    }
+
     /// Orders a call to the first replica, which begins `now`, after the `latest` change of its key. Its entries are
     /// dated back as far as that allows: a message to all replicas that is under way, and that it does not see, stays.
     pub fn order_after(&mut self, latest: HybridTime, now: CallId) {
@@ -119,7 +134,7 @@ pub struct Answer<M> {
     pub is_complete: bool,
     /// The result.
     pub handled: Handled,
-    /// The digest of the key's entries, for reads.
+    /// The digest of the key's entries, for reads. For a degraded read of a whole partition, the number of its keys.
     pub digest: u64,
     /// The time of the last change of the key, for reads.
     pub latest: HybridTime,
@@ -297,7 +312,7 @@ fn choose<M>(call: &CallHead, answers: &[&Answer<M>]) -> Option<Answer<M>> {
     let mut usable = answers.iter().copied().filter(is_usable);
 
     let chosen = if matches!(call.mode, Mode::Group(_)) {
-        usable.max_by_key(|answer| answer.is_complete)
+        usable.max_by_key(|answer| (answer.is_complete, answer.digest))
     } else if answers.iter().all(|answer| is_usable(answer) && answer.digest == first.digest) {
         Some(first)
     } else {

@@ -63,6 +63,12 @@ impl Entry {
         Self { replaced: self.replaced.above(other), ..self }
     }
 
+    /// The removal of this entry by a call, in a version after this one.
+    #[doc(hidden)]
+    pub fn removed_by(self, call: CallId) -> Self {
+        Self { replaced: call.above(self.written()), changed: None, value: None, ..self }
+    }
+
     /// Orders versions of an entry. A value ranks above the removal that it follows.
     pub(super) fn rank(&self) -> (CallId, bool) {
         (self.replaced, self.value.is_some())

@@ -8,6 +8,7 @@ use super::stored::Entry;
 use crate::clock::hybrid::HybridTime;
 use crate::knobs;
 use crate::module::call_id::CallId;
+use crate::module::item::order::Ordered;
 use crate::module::item::{prefix_of, prefixed};
 use crate::module::store::InlineKey;
 use crate::wire::blob::Blob;
@@ -145,6 +146,34 @@ impl<M: EntryModule> Versions<M> {
     pub fn ids(&self, key: &[u8]) -> Vec<Vec<u8>> {
         let prefix = prefix_of(key);
         self.of_key(&prefix).filter(|(_, version)| version.hash != 0).map(|(id, _)| id.to_vec()).collect()
+    }
+
+    /// Whether the actor has had entries of this key.
+    #[doc(hidden)]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.of_key(&prefix_of(key)).next().is_some()
+    }
+
+    /// The keys after `after`, in their order, until they have `entries_max` entries together.
+    #[doc(hidden)]
+    pub fn keys_after(&self, after: &[u8], entries_max: usize) -> Vec<Blob> {
+        let mut keys = Vec::<Blob>::new();
+        let mut prefix = prefix_of(after);
+        let from = self.entries.range::<[u8], _>((Bound::Included(&*prefix.clone()), Bound::Unbounded));
+
+        let mut count = 0;
+        for (stored, _) in from {
+            let is_new = !stored.starts_with(&prefix);
+            count += usize::from(is_new || !keys.is_empty());
+            if count > entries_max {
+                break;
+            }
+            if let Some(key) = is_new.then(|| Vec::<u8>::take(&mut &**stored)).flatten() {
+                prefix = prefix_of(&key);
+                keys.push(key.into());
+            }
+        }
+        keys
     }
 
     /// Whether it is cheap to compare all entries of a key. Removals that are remembered count as entries.

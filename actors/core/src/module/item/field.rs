@@ -302,10 +302,29 @@ impl Counter {
     }
 
     /// Adds to the count of the replica `replica_id`, which must be the one that runs this; see
-    /// `SavedItems::replica_id`.
+    /// `SavedItems::replica_id`, or `Call::replica_id` in an actor.
     pub fn add(&mut self, replica_id: ReplicaId, amount: u64) {
         let counted = self.0.entry(replica_id).or_default();
         counted.0 = counted.0.saturating_add(amount);
+    }
+
+    /// Takes the counts of another replica's copy. For an actor: `const JOIN = Some(Counter::join)`.
+    pub fn join(&mut self, other: Self) {
+        Field::join(&mut self.0, other.0);
+    }
+}
+
+/// As an entry of an actor, or a part of one, it is a list of replica ids with their counts.
+impl Serialize for Counter {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(|(replica_id, counted)| (replica_id.0, counted.0)))
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Counter {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let counts = Vec::<(u64, u64)>::deserialize(deserializer)?;
+        Ok(Self(counts.into_iter().map(|(replica_id, count)| (ReplicaId(replica_id), Max(count))).collect()))
     }
 }
 
@@ -323,7 +342,7 @@ impl Field for Counter {
     }
 
     fn join(&mut self, other: Self) {
-        Field::join(&mut self.0, other.0);
+        Self::join(self, other);
     }
 
     fn encode(&self) -> Result<Vec<u8>, WireError> {

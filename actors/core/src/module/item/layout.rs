@@ -68,6 +68,14 @@ impl Layout {
         Self { places: tracing::places_of(|tracer| T::deserialize(tracer).is_ok()) }
     }
 
+    /// Whether a value with the other layout is at any place within this one.
+    pub(crate) fn contains(&self, part: &Self) -> bool {
+        let is_at = |outer: &String| {
+            part.places.iter().all(|(inner, kind)| self.places.get(&format!("{outer}{inner}")) == Some(kind))
+        };
+        self.places.keys().any(is_at)
+    }
+
     /// Adds the layout of a part, under a letter.
     pub(crate) fn with(mut self, letter: char, part: Self) -> Self {
         self.places.extend(part.places.into_iter().map(|(place, kind)| (format!("{letter}{place}"), kind)));

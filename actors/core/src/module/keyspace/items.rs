@@ -7,7 +7,7 @@ use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::outbox;
 use crate::module::store::{Direction, Flow, KeyRange, StoreError, Visit};
 use crate::module::vnode::{Item, Merged, VisitItem};
-use crate::wire::{WireError, codec};
+use crate::wire::{WireError, codec, versioned};
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::ops::Bound;
@@ -216,8 +216,7 @@ fn visit_rows<I: Item>(
 
 fn row_of<I: Item>(item: &I) -> Result<Vec<u8>, ItemsError> {
     let mut row = Vec::with_capacity(ROW_BYTES_USUAL + item.bytes_about());
-    row.extend_from_slice(&I::VERSION.to_be_bytes());
-    codec::encode_into(item, &mut row).map_err(ItemsError::Unwritable)?;
+    versioned::encode_into(item, &mut row).map_err(ItemsError::Unwritable)?;
     Ok(row)
 }
 
@@ -231,14 +230,12 @@ fn shown(key: &[u8]) -> String {
 }
 
 fn read_row<I: Item>(key: &[u8], row: &[u8]) -> Result<I, ItemsError> {
-    let known = I::VERSION;
-    match row.split_first_chunk::<VERSION_BYTES>() {
-        Some((version, body)) if u16::from_be_bytes(*version) == known => {
-            let named = |error| WireError::Body(format!("the row \"{}\": {error}", shown(key)));
-            codec::decode(body).map_err(|error| ItemsError::Unreadable(named(error)))
-        }
-        other => Err(ItemsError::Version { found: other.map_or(0, |(v, _)| u16::from_be_bytes(*v)), known }),
-    }
+    let found = versioned::version_of(row);
+    let body = row.get(VERSION_BYTES..).filter(|_| versioned::is_known::<I>(found));
+    let body = body.ok_or(ItemsError::Version { found, known: I::VERSION })?;
+
+    let named = |error| WireError::Body(format!("the row \"{}\": {error}", shown(key)));
+    versioned::decode_body(found, body).map_err(|error| ItemsError::Unreadable(named(error)))
 }
 
 #[cfg(test)]
