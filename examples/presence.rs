@@ -16,7 +16,7 @@ pub(crate) struct Seen {
     pub(crate) at: HybridTime,
 }
 
-/// This is version 1 of the layout. If the fields change, add `const VERSION: u16 = 2;`.
+/// This is version 1 of the format. `docs/vnodes.md` says how to change it.
 impl Wire for Seen {}
 
 impl Item for Seen {

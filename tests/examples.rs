@@ -19,6 +19,9 @@ mod job_queue;
 #[path = "../examples/notes.rs"]
 #[allow(dead_code)]
 mod notes;
+#[path = "../examples/presence.rs"]
+#[allow(dead_code)]
+mod presence;
 #[path = "../examples/rate_limiter.rs"]
 #[allow(dead_code)]
 mod rate_limiter;

@@ -58,6 +58,7 @@ fn allow_pipelines(module: Module) -> Module {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Limits {
     #[serde(default)]
     notes_max: u32,

@@ -1,6 +1,8 @@
 //! The snippets of docs/vnodes.md that are in no example.
 
+use crate::presence::{Presence, Seen, WhenSeen};
 use ringwork::prelude::*;
+use ringwork::vnode::{HybridTime, Refusal};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -28,4 +30,15 @@ impl TryFrom<&Level> for LevelV1 {
     fn try_from(new: &Level) -> Result<Self, Self::Error> {
         new.0.try_into().map(Self)
     }
+}
+
+async fn seen_in_order(calls: &Service<Presence>, user: String) -> Result<(), Problem> {
+    let read = calls.key(user.as_bytes()).read(WhenSeen(user.clone())).await??;
+    if read.degraded {
+        return Err(Problem::refused(&Refusal::Incomplete));
+    }
+    let last = read.reply.map_or(HybridTime::default(), |seen| seen.at);
+    let at = calls.core().node.stamp_above(last).time;
+    let written = calls.key(user.as_bytes()).merge(Seen { user: user.clone(), at }).await?;
+    Problem::unless_done(&written, "Send it again")
 }

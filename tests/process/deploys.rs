@@ -222,6 +222,24 @@ fn the_entry_of_a_canary_that_was_rolled_back_can_be_removed() {
 }
 
 #[test]
+fn a_message_that_old_replicas_cannot_read_fails_with_that_reason() {
+    let mut cluster = cluster_with("1");
+    deploy(&mut cluster, 2, "2");
+    assert_eq!(cluster.ask(2, "PUT", "/tally/everywhere/1", "").status, 200);
+
+    let answer = cluster.ask(2, "PUT", "/tally/everywhere/-1", "");
+    assert!(answer.status == 504 && answer.body.contains("Announce<u64> cannot be read"), "{}", answer.body);
+}
+
+#[test]
+fn a_strict_check_fails_while_a_replica_cannot_be_read() {
+    let mut cluster = cluster_with("1");
+    assert_eq!(cluster.ask(0, "PUT", "/meter/ann/5", "").status, 200);
+    cluster.stop(2);
+    says(&cluster, "1", &["modules", "check", "--strict"], false, "some replicas were not checked");
+}
+
+#[test]
 fn commands_of_items_and_vnodes_are_measured_by_name() {
     let directory = tempfile::tempdir().unwrap();
     let node =

@@ -6,6 +6,7 @@ mod bank;
 use bank::{Bank, Do, IS_UPGRADED, Read, Write};
 use futures_util::future::{join, join_all};
 use ringwork::prelude::*;
+use ringwork_core::ring::KeyHash;
 use ringwork_sim::host::Pace;
 use ringwork_sim::service::Later;
 use ringwork_sim::workload::run_script;
@@ -21,7 +22,7 @@ macro_rules! scripts {
 }
 
 /// The scripts with their names.
-pub const SCRIPTS: [(&str, Script); 14] = scripts![
+pub const SCRIPTS: [(&str, Script); 16] = scripts![
     a_tell_after_a_start_has_earlier_writes,
     tells_keep_their_order,
     an_unreadable_entry_fails_its_key,
@@ -31,6 +32,8 @@ pub const SCRIPTS: [(&str, Script); 14] = scripts![
     a_read_changes_nothing,
     a_read_of_all_partitions_changes_nothing,
     a_read_of_all_partitions_waits_for_complete_replicas,
+    a_read_of_all_partitions_compares_a_large_actor_in_turns,
+    a_read_of_all_partitions_has_a_deadline_for_each,
     an_unnamed_change_is_stored_or_refused,
     a_large_entry_fails_one_call,
     a_panic_is_named,
@@ -210,6 +213,40 @@ async fn a_read_of_all_partitions_changes_nothing(world: &World) {
         assert_eq!(sum_of_all(world, 1, Vec::new()).await, Ok(30));
     }
     assert_eq!(join_all(keys.iter().map(|key| read(world, 2, key))).await, vec![Ok(1); 30]);
+}
+
+async fn a_read_of_all_partitions_compares_a_large_actor_in_turns(world: &World) {
+    let size = world.machine(1).core().unwrap().ring.load().size();
+    let partition = |key: &str| size.partition_of(&KeyHash::of(Bank::SERVICE, key.as_bytes()));
+    let keys = (100_000..).map(|number| number.to_string()).filter(|key| partition(key) == partition("a"));
+    let mut keys = Vec::from_iter(keys.take(17));
+    let last = keys.pop().unwrap();
+    for key in &keys {
+        write::<256>(world, 1, key, std::array::from_fn(|id| Do::Add(id as u8, 0))).await.unwrap();
+    }
+    write(world, 1, &last, [Do::Add(0, 1)]).await.unwrap();
+    pass(1000).await;
+
+    // One of two reads compares only the first 4096 entries, and so misses the change.
+    for round in 0..4 {
+        let _ = sum_of_all(world, 1, vec![Do::Close(last.clone())]).await;
+        for _ in 0..6 + round {
+            let _ = sum_of_all(world, 1, Vec::new()).await;
+            pass(100).await;
+        }
+        assert_eq!(sum_of_all(world, 1, Vec::new()).await, Ok(1));
+        assert_eq!(read(world, 1, &last).await, Ok(1));
+    }
+}
+
+async fn a_read_of_all_partitions_has_a_deadline_for_each(world: &World) {
+    let slow = || vec![Do::Await(6000)];
+    assert_eq!(sum_of_all(world, 1, slow()).await, Ok(0));
+
+    let in_time = async move |calls: Calls| {
+        calls.all().within(Duration::from_secs(10)).ask(Read(slow()), (), |(), _| ()).await
+    };
+    assert!(at(world, 1, in_time).await.is_err());
 }
 
 async fn a_read_of_all_partitions_waits_for_complete_replicas(world: &World) {

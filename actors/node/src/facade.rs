@@ -40,9 +40,10 @@ pub mod vnode {
         ringwork_core::module::item::order::Ordered,
         ringwork_core::module::question::Seen,
         ringwork_core::prelude::{
-            Direction, Earlier, EveryItem, Flow, ItemRow, Items, KeyRange, NoQuestion, Partition, Question,
-            Read, Row, Snapshot, StoreError, VisitItem,
+            Direction, Earlier, EveryItem, Flow, HybridTime, ItemRow, Items, KeyRange, NoQuestion, Partition,
+            Question, Read, Row, Snapshot, StoreError, VisitItem,
         },
+        ringwork_core::routing::quorum::Refusal,
         ringwork_core::wire::{WireError, from_stored, stored},
     };
 }

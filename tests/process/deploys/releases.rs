@@ -38,6 +38,14 @@ impl<N: 'static> Message for Set<N> {
     type Result = N;
 }
 
+/// For the key `everywhere`. It changes nothing.
+#[derive(Serialize, Deserialize)]
+struct Announce<N>(N);
+
+impl<N: 'static> Message for Announce<N> {
+    type Result = ();
+}
+
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("Vec<i64>")]
 struct Get;
@@ -55,6 +63,12 @@ impl<N: Number> Handler<Call<Set<N>>> for Tally<N> {
     }
 }
 
+impl<N: Number> Handler<Call<Announce<N>>> for Tally<N> {
+    type Result = ();
+
+    fn handle(&mut self, _: Call<Announce<N>>, _: &mut Context<Self>) {}
+}
+
 impl<N: Number> Handler<Call<Get>> for Tally<N> {
     type Result = Vec<i64>;
 
@@ -65,8 +79,11 @@ impl<N: Number> Handler<Call<Get>> for Tally<N> {
 
 impl<N: Number> ActorModule for Tally<N> {
     const SERVICE: &'static str = "tally";
-    const MESSAGES: &'static [Handles<Self>] =
-        &[Handles::at_first::<Set<N>>("set"), Handles::read::<Get>("get")];
+    const MESSAGES: &'static [Handles<Self>] = &[
+        Handles::at_first::<Set<N>>("set"),
+        Handles::at_all::<Announce<N>>("announce"),
+        Handles::read::<Get>("get"),
+    ];
     const DURABLE: bool = true;
     const JOIN: Option<fn(&mut N, N)> = Some(|ours, theirs| *ours = theirs.max(*ours));
     type Id = ();
@@ -79,6 +96,9 @@ impl<N: Number> ActorModule for Tally<N> {
 
 impl<N: Number> Register for OfActor<Tally<N>> {
     async fn write(calls: &Service<Self>, key: &str, number: i64) -> Result<(), CallError> {
+        if key == "everywhere" {
+            return calls.at(key).by_majority().send(Announce(N::try_from(number).unwrap_or_default())).await;
+        }
         calls.at(key).by_majority().send(Set::<N>(number, PhantomData)).await.map(drop)
     }
 

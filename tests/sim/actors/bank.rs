@@ -43,6 +43,7 @@ pub(super) enum Do {
     /// Changes other keys than that of the call.
     ClearAll,
     Open(String),
+    Close(String),
 }
 
 #[derive(Message, Serialize, Deserialize)]
@@ -76,6 +77,7 @@ impl Bank {
                 }
                 Do::Panic => std::panic::resume_unwind(Box::new("the bank is broke")),
                 Do::ClearAll => self.0.clear(),
+                Do::Close(key) => drop(self.0.remove(&key)),
                 Do::Open(key) => self.0.entry(key).or_default().entry(0).or_default().cents = 1,
             }
         }

@@ -39,9 +39,9 @@ impl<A: ActorModule> Service<OfActor<A>> {
 }
 
 impl<A: ActorModule> AllActors<'_, A> {
-    /// Sets the time limit for all partitions together. The default is ten seconds.
+    /// Sets the time limit for all partitions together. By default, each has ten seconds.
     pub fn within(self, within: Duration) -> Self {
-        Self { options: GroupOptions { within, ..self.options }, ..self }
+        Self { options: GroupOptions { within: Some(within), ..self.options }, ..self }
     }
 
     /// Accepts replies that may lack acknowledged writes, and leaves out entries that this program cannot read.

@@ -17,6 +17,7 @@ use super::starting::Started;
 use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
+use crate::partition::remote::MESSAGE_UNREADABLE;
 use crate::partition::vnode::{Notice, PendingCall};
 use actix::{ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
@@ -379,7 +380,8 @@ impl<A: ActorModule> Dispatcher<A> {
 
     fn begin(&self, head: &CallHead, mut open: Open<A>, actor: &mut A, ctx: &mut Context<A>) {
         let Some(handles) = A::MESSAGES.iter().find(|handles| handles.name == head.name) else {
-            let why = format!("its release of {} has no message {:?}", A::SERVICE, head.name);
+            let why =
+                format!("{MESSAGE_UNREADABLE}its release of {} has no message {:?}", A::SERVICE, head.name);
             return open.awaited.refuse(Refusal::Unavailable(why));
         };
         let cause = open.awaited.cause();
@@ -412,11 +414,8 @@ impl<A: ActorModule> Dispatcher<A> {
                 self.suspend(number, called, reply, true, actor, ctx);
             }
             Ok(Err(why)) => {
-                _ = self
-                    .open
-                    .borrow_mut()
-                    .remove(&number)
-                    .map(|open| open.awaited.refuse(Refusal::Unavailable(why)))
+                let refusal = Refusal::Unavailable(format!("{MESSAGE_UNREADABLE}{why}"));
+                _ = self.open.borrow_mut().remove(&number).map(|open| open.awaited.refuse(refusal));
             }
         }
     }

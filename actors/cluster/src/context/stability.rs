@@ -418,10 +418,15 @@ impl NodeCore {
         NonZeroU64::new(self.modules.times.linked_cluster.load(Ordering::Relaxed))
     }
 
-    /// Whether all members record late chat messages. A node that has just started does not know the features of those
-    /// that are down, so it goes by what it has stored.
+    /// Whether all members record late chat messages.
     #[doc(hidden)]
     pub fn records_late_messages(&self) -> bool {
+        self.are_all_past_0_3()
+    }
+
+    /// Whether no member runs release 0.3.0 or an earlier one. A node that has just started does not know the features
+    /// of those that are down, so it goes by what it has stored.
+    pub(crate) fn are_all_past_0_3(&self) -> bool {
         !self.modules.times.had_earlier_release() || self.metadata.is_active(LATE_MESSAGES)
     }
 

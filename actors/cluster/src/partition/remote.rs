@@ -34,6 +34,8 @@ pub use listing::{PageHead, decode_page_head, refuse_page};
 const WITH_FORMATS: u16 = 0;
 /// How the text of a failure begins if a replica has answered, but not in a form that this program reads.
 pub(crate) const ANSWER_UNREADABLE: &str = "the answer of a replica cannot be read: ";
+/// How the text of a refusal begins if the program of a replica does not understand a message for its actor.
+pub(crate) const MESSAGE_UNREADABLE: &str = "a replica does not understand the message: ";
 
 /// The task of a request by reference, before it is copied into a [`Task`] or encoded.
 pub(crate) enum Ask<'a, V: Vnode> {
@@ -274,6 +276,14 @@ pub fn refuse(respond: Responder, why: impl Into<String>) {
 }
 
 impl<V: Vnode> ServiceCore<V> {
+    /// A connection to a relay does not tell whether the node at the other end knows formats. While it may not, a
+    /// module does without them, unless its types have earlier versions.
+    #[inline]
+    pub(crate) fn expects_formats_behind_relay(&self) -> bool {
+        let formats = const { formats_of::<V>() };
+        formats.is_first() || self.node.are_all_past_0_3() || formats.check_unnamed().is_err()
+    }
+
     /// Serves a request from another node. A payload that the module cannot decode is refused.
     pub(crate) fn serve(
         self: &Arc<Self>,
@@ -282,8 +292,8 @@ impl<V: Vnode> ServiceCore<V> {
         deadline: Moment,
         respond: Responder,
     ) {
-        let (task, is_versioned) = match read_task::<V>(&head, payload, respond.has_feature(FEATURE_FORMATS))
-        {
+        let takes_formats = respond.has_feature(FEATURE_FORMATS) && self.expects_formats_behind_relay();
+        let (task, is_versioned) = match read_task::<V>(&head, payload, takes_formats) {
             Ok(read) => read,
             Err(error) => {
                 self.node.telemetry.requests_unreadable.increment();

@@ -376,9 +376,8 @@ impl<V: Vnode> ServiceCore<V> {
             && let Some(relay) = relay_to(&self.node, &network, entry.node)
         {
             let remaining = deadline.saturating_sub(self.node.clock.moment());
-            // The features of the last node are not known here. An earlier release refuses a request with formats.
-            let encode =
-                |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, (sync, true), out);
+            let flags = (sync, self.expects_formats_behind_relay());
+            let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, flags, out);
             return relay::ask(&network, relay, entry.node, remaining, encode, reply);
         }
         let Some(link) = link else { return reply.lost(self.no_connection(entry.node)) };

@@ -45,7 +45,7 @@ pub enum CallError {
     #[error("refused, and nothing was done: {0}")]
     Refused(Refusal),
     /// It may have been done, or may still be. Ask again only if a second time does no harm.
-    #[error("no answer in time: it may have been done")]
+    #[error("it was not confirmed in time, or a replica has failed: it may have been done")]
     Unknown,
     /// A replica has another value where this item would write its own for the first time (a field of the type `Once`).
     #[error("another writer was first: read the item, and decide again")]
@@ -53,7 +53,7 @@ pub enum CallError {
     /// The call is wrong, and would never work.
     #[error("{0}")]
     Wrong(String),
-    /// The actor has panicked or stopped during the call, or its replica has answered in another format, as the text
+    /// The actor has panicked or stopped during the call, or a replica runs another version of the program, as the text
     /// says. Treat it like [`Self::Unknown`].
     #[error("{0}; the call may have been done")]
     Aborted(String),

@@ -5,7 +5,7 @@ use super::write::{OnDecline, WriteGather};
 use super::{CallError, Degraded, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::context::losses;
 use crate::partition::messages::ReplyTo;
-use crate::partition::remote::{ANSWER_UNREADABLE, Ask};
+use crate::partition::remote::{ANSWER_UNREADABLE, Ask, MESSAGE_UNREADABLE};
 use crate::partition::vnode::ACTOR_ENDED;
 use futures_util::{Stream, StreamExt, stream};
 use ringwork_core::ids::Partition;
@@ -20,20 +20,21 @@ use std::time::Duration;
 
 /// The partitions that are asked at a time.
 const GROUPS_IN_FLIGHT_MAX: usize = 16;
+const GROUP_WITHIN: Duration = Duration::from_secs(10);
 /// The pause before a partition is asked again whose replica still merges its hints.
 const GROUP_PAUSE: Duration = Duration::from_millis(50);
 
 /// The options of a read of all partitions.
 #[derive(Clone, Copy)]
 pub(crate) struct GroupOptions {
-    /// For all partitions together.
-    pub(crate) within: Duration,
+    /// For all partitions together. Without it, each has [`GROUP_WITHIN`].
+    pub(crate) within: Option<Duration>,
     pub(crate) degraded: Degraded,
 }
 
 impl Default for GroupOptions {
     fn default() -> Self {
-        Self { within: Duration::from_secs(10), degraded: Degraded::Refused }
+        Self { within: None, degraded: Degraded::Refused }
     }
 }
 
@@ -49,7 +50,9 @@ pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
 
 /// The same, with the reason why a replica has failed, if that is not a lack of time.
 pub(crate) fn done_or_aborted(verdict: Verdict, failure: Option<String>) -> Result<(), CallError> {
-    let is_abort = |why: &String| why.starts_with(ACTOR_ENDED) || why.starts_with(ANSWER_UNREADABLE);
+    let is_abort = |why: &String| {
+        [ACTOR_ENDED, ANSWER_UNREADABLE, MESSAGE_UNREADABLE].iter().any(|start| why.starts_with(start))
+    };
     match failure.filter(|why| verdict == Verdict::Unknown && is_abort(why)) {
         Some(why) => Err(CallError::Aborted(why)),
         None => done(verdict),
@@ -78,13 +81,16 @@ impl<V: Vnode> Service<V> {
         is_usable: fn(&V::Reply) -> bool,
     ) -> impl Stream<Item = Result<V::Reply, CallError>> + 'a {
         let size = self.0.node.ring.load().size();
-        let deadline = self.0.node.clock.moment().saturating_add(within);
-        let left = move || deadline.saturating_sub(self.0.node.clock.moment());
+        let now = || self.0.node.clock.moment();
+        let deadline = within.map(|within| now().saturating_add(within));
 
         let ask = move |group| {
             let command = command(group);
             async move {
                 let command = command?;
+                let deadline = deadline.unwrap_or_else(|| now() + GROUP_WITHIN);
+                let left = || deadline.saturating_sub(now());
+
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
                 loop {
                     let request = KeyRequest { hash: KeyHash::in_partition(size, group), ..self.key(&[]) };

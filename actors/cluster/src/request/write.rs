@@ -10,7 +10,7 @@ use super::{MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
 use crate::context::quarantine::CRASH_KNOWN_AFTER;
 use crate::partition::late_copies::FallbackCopy;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
-use crate::partition::remote::Ask;
+use crate::partition::remote::{Ask, MESSAGE_UNREADABLE};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::knobs;
@@ -429,6 +429,10 @@ impl<V: Vnode> WriteGather<V> {
                 (Answer::Done { durable }, None)
             }
             VnodeAnswer::Reply { .. } => (Answer::Done { durable: false }, None),
+            VnodeAnswer::Refused(Refusal::Unavailable(why)) if why.starts_with(MESSAGE_UNREADABLE) => {
+                self.objections().failure = Some(why.clone());
+                (Answer::Refused(Refusal::Unavailable(why)), None)
+            }
             VnodeAnswer::Refused(refusal) => (Answer::Refused(refusal), None),
             VnodeAnswer::Failed(why) => {
                 self.objections().failure = Some(why);

@@ -3,6 +3,7 @@
 
 mod report;
 
+use super::ANSWER_TIMEOUT;
 use super::archive::Chosen;
 use super::export::Items;
 use super::files::Missing;
@@ -10,7 +11,6 @@ use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
 use super::storage::{PathOrUrl, StorageArguments};
 use super::taking::contents;
-use super::{ANSWER_TIMEOUT, warn_of_missing};
 use crate::operate::cluster::understood;
 use bytes::Bytes;
 use report::Report;
@@ -204,12 +204,12 @@ async fn check(arguments: CheckArguments, modules: Modules, output: &mut dyn Wri
         let chain = directory.chain(manifest.number)?;
         let needs_check = |module: &str| program.needs_check(module);
         chain.iter().try_for_each(|one| directory.verify(one, needs_check, &mut Progress::new()))?;
-        warn_of_missing(&manifest.missing);
 
         for module in manifest.modules.keys().filter(|module| needs_check(module)) {
             program
                 .check(module, &mut Items::Stored(directory.items(&chain, module, &[])?), &mut report)
                 .await?;
+            report.add_missing(module, &manifest.missing);
         }
     } else {
         let client = node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
@@ -217,7 +217,7 @@ async fn check(arguments: CheckArguments, modules: Modules, output: &mut dyn Wri
             let mut items = live_items(&client, module).await?;
             program.check(module, &mut items, &mut report).await?;
             if let Items::Live(replicas) = items {
-                warn_of_missing(&replicas.missing);
+                report.add_missing(module, &replicas.missing);
             }
         }
     }

@@ -16,13 +16,14 @@ const COMPARED_ENTRIES_MAX: usize = 4096;
 impl<A: ActorModule> Dispatcher<A> {
     /// Runs a part of a handler. Returns `None` if that has changed an entry.
     pub(super) fn watch_all_keys<T>(&self, actor: &mut A, run: impl FnOnce(&mut A) -> T) -> Option<T> {
-        let entries_max = if knobs::checks_all() { usize::MAX } else { COMPARED_ENTRIES_MAX };
-        let keys = self.next_keys(entries_max);
+        let (keys, are_all) = self.next_keys();
 
-        // A key that differs already was not changed by this read.
-        let before = self.differing(&keys, entries_max, actor);
+        // A key that differs already was not changed by this read. If not all keys are compared each time, an earlier
+        // read may have changed it unnoticed.
+        let before =
+            if are_all { self.differing(&keys, COMPARED_ENTRIES_MAX, actor) } else { BTreeSet::new() };
         let result = run(actor);
-        if self.differing(&keys, entries_max, actor).is_subset(&before) {
+        if self.differing(&keys, COMPARED_ENTRIES_MAX, actor).is_subset(&before) {
             return Some(result);
         }
 
@@ -47,17 +48,23 @@ impl<A: ActorModule> Dispatcher<A> {
         modes.filter(|of_key| *of_key == mode).count() as u64
     }
 
-    fn next_keys(&self, entries_max: usize) -> Vec<Blob> {
+    /// The keys to compare now, and whether the actor has no others.
+    fn next_keys(&self) -> (Vec<Blob>, bool) {
         let versions = self.versions.borrow();
-        let mut keys = versions.keys_after(&self.last_compared.take(), entries_max);
-        if keys.is_empty() {
-            keys = versions.keys_after(&[], entries_max);
+        let mut after = self.last_compared.take();
+        if versions.keys_after(&after, 1).is_empty() {
+            after = Blob::default();
         }
+        let mut keys = versions.keys_after(&after, COMPARED_ENTRIES_MAX);
 
-        // An actor with few entries has all of them compared each time.
         let has_more = |last: &&Blob| !versions.keys_after(last, 1).is_empty();
-        self.last_compared.set(keys.last().filter(has_more).cloned().unwrap_or_default());
-        keys
+        let last = keys.last().filter(has_more).cloned();
+        let are_all = after.is_empty() && last.is_none();
+        self.last_compared.set(last.unwrap_or_default());
+
+        // Only the last key can have more entries than the limit. It would block the actor for long.
+        keys.pop_if(|key| !knobs::checks_all() && versions.has_more_than(key, COMPARED_ENTRIES_MAX));
+        (keys, are_all)
     }
 
     /// Those of these keys, and of the actor's first `new_keys_max` keys, whose changes nothing is going to store.

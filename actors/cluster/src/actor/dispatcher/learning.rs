@@ -113,8 +113,8 @@ impl<A: ActorModule> Dispatcher<A> {
             unreadable.range((key.clone(), Blob::default())..).next().filter(|((of, _), _)| of == key)?
         };
         Some(format!(
-            "a stored entry of {} with the key {} cannot be read as {}: {why}. A new field needs #[serde(default)]; \
-             '{PROGRAM} modules remove-unreadable' removes such entries",
+            "a stored entry of {} with the key {} cannot be read as {}: {why}. Deploy a version that reads it. \
+             If no version is to read it again, '{PROGRAM} modules remove-unreadable' removes it",
             A::SERVICE,
             shown_key(key),
             type_name::<A::Entry>()

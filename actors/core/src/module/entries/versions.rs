@@ -178,8 +178,13 @@ impl<M: EntryModule> Versions<M> {
 
     /// Whether it is cheap to compare all entries of a key. Removals that are remembered count as entries.
     pub fn is_small(&self, key: &[u8]) -> bool {
-        let (prefix, most) = (prefix_of(key), knobs::bound("entries of a small key", SMALL_ENTRIES_MAX));
-        self.of_key(&prefix).nth(most).is_none()
+        !self.has_more_than(key, knobs::bound("entries of a small key", SMALL_ENTRIES_MAX))
+    }
+
+    /// Whether a key has more entries and removals than this.
+    #[doc(hidden)]
+    pub fn has_more_than(&self, key: &[u8], entries: usize) -> bool {
+        self.of_key(&prefix_of(key)).nth(entries).is_some()
     }
 
     /// The digest of the entries of a key, and the time of its last change.

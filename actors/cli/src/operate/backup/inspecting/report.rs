@@ -1,5 +1,6 @@
 //! What `modules check` has found. Its size does not depend on the number of items.
 
+use crate::operate::backup::files::Missing;
 use ringwork_core::internal::inspection::Flaw;
 use ringwork_server::command::client::{CliError, json_line, printable, write_line};
 use serde::Serialize;
@@ -53,6 +54,14 @@ impl Report {
                     self.warnings.push(finding(detail));
                 }
             }
+        }
+    }
+
+    /// A replica that was not read may still have a value that the others have replaced.
+    pub(super) fn add_missing(&mut self, module: &str, missing: &Missing) {
+        if let Some(reason) = missing.reasons.first() {
+            let why = format!("some replicas were not checked ({reason}); check again when all nodes are up");
+            self.add(module, "", Flaw::Doubtful(why));
         }
     }
 
