@@ -245,6 +245,12 @@ pub(super) const REQUESTS: &[Row] = &[
     ("404", &["not-failing"], "no failing timer, message or effect has this id", ""),
     ("404", &["not-quarantined"], "no call with this id is in quarantine", ""),
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),
+    (
+        "409",
+        &["readable-elsewhere"],
+        "the entries to remove are unreadable only at a minority of their replicas",
+        "",
+    ),
 ];
 
 /// Errors for cluster changes. Nothing was changed, except possibly after `deadline`.

@@ -222,6 +222,21 @@ fn the_entry_of_a_canary_that_was_rolled_back_can_be_removed() {
 }
 
 #[test]
+fn an_entry_that_only_a_canary_cannot_read_is_not_removed() {
+    let mut cluster = cluster_with("2");
+    assert_eq!(cluster.ask(0, "PUT", "/tally/ann/-1", "").status, 200);
+    restart(&mut cluster, 2, "1");
+
+    wait_until("the removal is refused", || {
+        let removal = ["modules", "remove-unreadable", "tally", "ann"];
+        let (is_done, printed) = run("deploys", "1", cluster.address(2), &removal);
+        assert!(!is_done, "{printed}");
+        printed.contains("other replicas can read")
+    });
+    assert_eq!(cluster.ask(0, "GET", "/tally/ann", "").body, "-1");
+}
+
+#[test]
 fn a_message_that_old_replicas_cannot_read_fails_with_that_reason() {
     let mut cluster = cluster_with("1");
     deploy(&mut cluster, 2, "2");

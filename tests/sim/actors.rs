@@ -22,7 +22,7 @@ macro_rules! scripts {
 }
 
 /// The scripts with their names.
-pub const SCRIPTS: [(&str, Script); 16] = scripts![
+pub const SCRIPTS: [(&str, Script); 17] = scripts![
     a_tell_after_a_start_has_earlier_writes,
     tells_keep_their_order,
     an_unreadable_entry_fails_its_key,
@@ -34,6 +34,7 @@ pub const SCRIPTS: [(&str, Script); 16] = scripts![
     a_read_of_all_partitions_waits_for_complete_replicas,
     a_read_of_all_partitions_compares_a_large_actor_in_turns,
     a_read_of_all_partitions_has_a_deadline_for_each,
+    a_read_of_all_partitions_after_a_pause_has_all_writes,
     an_unnamed_change_is_stored_or_refused,
     a_large_entry_fails_one_call,
     a_panic_is_named,
@@ -237,6 +238,30 @@ async fn a_read_of_all_partitions_compares_a_large_actor_in_turns(world: &World)
         assert_eq!(sum_of_all(world, 1, Vec::new()).await, Ok(1));
         assert_eq!(read(world, 1, &last).await, Ok(1));
     }
+}
+
+async fn a_read_of_all_partitions_after_a_pause_has_all_writes(world: &World) {
+    assert_eq!(sum_of_all(world, 3, Vec::new()).await, Ok(0));
+    world.machine(3).set_pace(Pace::Stopped);
+    pass(30_000).await;
+    for number in 0..30 {
+        write(world, 1, &number.to_string(), [Do::Add(0, 1)]).await.unwrap();
+    }
+
+    // The node learns only after a moment that it was seen as down.
+    [(1, 3), (3, 1), (2, 3), (3, 2)].into_iter().for_each(|(from, to)| world.around.network.cut(from, to));
+    world.machine(3).set_pace(Pace::Running);
+    let mend = async {
+        pass(300).await;
+        world.around.network.mend_all();
+    };
+    let at_once = async |calls: Calls| {
+        calls.all().allow_degraded().ask(Read(Vec::new()), 0, |sum, part| sum + part).await
+    };
+    let ((degraded, whole), ()) =
+        join(join(at(world, 3, at_once), sum_of_all(world, 3, Vec::new())), mend).await;
+    assert_ne!(degraded, Ok(30), "its replicas are stale");
+    assert_eq!(whole, Ok(30));
 }
 
 async fn a_read_of_all_partitions_has_a_deadline_for_each(world: &World) {

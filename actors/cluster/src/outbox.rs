@@ -120,7 +120,7 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
         Box::pin(items::merge_as(self, to, asked, items, None))
     }
 
-    fn remove_unreadable(self: Arc<Self>, key: String) -> Option<Later<Result<usize, String>>> {
+    fn remove_unreadable(self: Arc<Self>, key: String) -> Option<Later<Result<Option<usize>, String>>> {
         Some((self.actors.as_ref()?.remove_unreadable)(self.clone(), key))
     }
 

@@ -7,6 +7,7 @@ pub use crate::knobs::removals::shorten_removals;
 pub use crate::module::formats::Formats;
 pub use crate::module::horizon::Horizon;
 pub use crate::replication::job_owner::JobOwner;
+pub use crate::wire::naming::name_of;
 
 pub mod advice {
     pub use crate::advice::*;
@@ -86,6 +87,10 @@ pub mod stability {
 
 pub mod value {
     pub use crate::module::item::value::*;
+}
+
+pub mod versioned {
+    pub use crate::wire::versioned::*;
 }
 
 /// How long a claim of a job lasts.

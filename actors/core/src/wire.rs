@@ -9,11 +9,9 @@ pub mod blob;
 pub mod codec;
 pub mod frame;
 pub mod handshake;
-#[doc(hidden)]
-pub mod naming;
+pub(crate) mod naming;
 pub mod parts;
-#[doc(hidden)]
-pub mod versioned;
+pub(crate) mod versioned;
 
 pub use versioned::Earlier;
 

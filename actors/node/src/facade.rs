@@ -71,6 +71,8 @@ pub mod node {
 /// Adds a module to a node: its settings, routes, state for handlers, metrics and commands.
 pub mod modules {
     #[doc(inline)]
+    pub use ringwork_core::ids::ReplicaId;
+    #[doc(inline)]
     pub use ringwork_server::modules::{
         ActorAt, ActorFactory, Actors, AllActors, AppState, At, Buckets, CallError, Calls, Claimed,
         CommandHelp, DashboardView, DevPort, Examples, Following, FollowingAll, LoggedIn, Metric, Module,

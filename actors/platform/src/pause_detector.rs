@@ -51,6 +51,13 @@ impl PauseDetector {
     pub fn was_paused(&self, now: Moment, wall_ms: u64) -> bool {
         us(now) < self.catches_up_until_us.load(Ordering::Relaxed) || self.stands_still(now, wall_ms)
     }
+
+    /// Whether [`Self::was_paused`] has held within this time before now.
+    #[doc(hidden)]
+    pub fn was_paused_within(&self, time: Duration, now: Moment, wall_ms: u64) -> bool {
+        let until_us = self.catches_up_until_us.load(Ordering::Relaxed);
+        until_us > 0 && us(now) < until_us.saturating_add(us(time)) || self.stands_still(now, wall_ms)
+    }
 }
 
 #[cfg(test)]

@@ -65,5 +65,14 @@ pub mod internal {
     pub use crate::disk::damage::JournalDamage;
     pub use crate::fleet::{Fleet, ZONES};
     pub use crate::upgrade::replace_nodes;
-    pub use crate::workload::run_workload;
+
+    /// Runs one seed of a workload.
+    pub fn run_workload<W: crate::Workload>(
+        config: <W::Module as ringwork_core::module::vnode::Vnode>::Config,
+        workload: W,
+        seed: u64,
+        readable: bool,
+    ) -> crate::world::Report {
+        crate::workload::run_workload(config, workload, seed, readable)
+    }
 }

@@ -93,8 +93,7 @@ pub fn simulate_with<W: Workload>(
 }
 
 /// Runs one seed of a workload.
-#[doc(hidden)]
-pub fn run_workload<W: Workload>(
+pub(crate) fn run_workload<W: Workload>(
     config: <W::Module as Vnode>::Config,
     workload: W,
     seed: u64,

@@ -99,7 +99,7 @@ impl Findings {
                     let entries = counted(report.entries_unreadable as usize, "entry", "entries");
                     let found = format!("{name} has {entries} that its actors cannot read");
                     let advice = "'ringwork modules check' names the keys and the cause; install a version that reads \
-                                  them, or run 'ringwork modules remove-unreadable'";
+                                  them; if no version will, run 'ringwork modules remove-unreadable'";
                     self.add("members", true, found, advice);
                 }
                 Some(_) => {}

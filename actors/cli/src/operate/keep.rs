@@ -88,7 +88,7 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     }
 }
 
-async fn overview(client: &NodeClient) -> Result<Overview, CliError> {
+pub(super) async fn overview(client: &NodeClient) -> Result<Overview, CliError> {
     understood(&client.get("/admin/overview").await?, client.url())
 }
 

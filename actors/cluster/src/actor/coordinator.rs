@@ -199,8 +199,9 @@ impl<A: ActorModule> ActorAt<'_, A> {
         }
     }
 
-    /// Removes the entries of the key that this program cannot read, and counts them. No actor takes part.
-    pub(super) async fn remove_unreadable(self) -> Result<usize, CallError> {
+    /// Removes the entries of the key that this program cannot read, and counts them. Returns `None`, and removes
+    /// nothing, if a majority serves the key all the same: then only this node has the wrong program.
+    pub(super) async fn remove_unreadable(self) -> Result<Option<usize>, CallError> {
         self.check()?;
         let at = self.by_majority();
         let head = CallHead::new(at.key.as_bytes(), Default::default(), Mode::Digest, CallId::default(), 0);
@@ -214,9 +215,18 @@ impl<A: ActorModule> ActorAt<'_, A> {
             let unreadable = entries.filter(|entry| encoding::check::<A>(entry).is_err());
             let removals = Vec::from_iter(unreadable.map(|entry| Stored::of_entry(entry.removed_by(now))));
 
+            if count == 0 && !removals.is_empty() {
+                match at.read_for(&head, command(head.clone()), at.deadline()).await {
+                    Ok(_) => return Ok(None),
+                    // Actors that cannot read an entry refuse in this way.
+                    Err(CallError::Refused(Refusal::Unavailable(_))) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+
             count += removals.len();
             at.request(at.deadline()).merge_all(removals).await?;
-            let Some(end) = page.end else { return Ok(count) };
+            let Some(end) = page.end else { return Ok(Some(count)) };
             after = Some(end);
         }
     }

@@ -88,7 +88,7 @@ pub trait Reachable: Any + Send + Sync {
     }
     /// Removes the entries of a key that this program cannot read, and counts them. `None` unless it has actors.
     #[doc(hidden)]
-    fn remove_unreadable(self: Arc<Self>, _key: String) -> Option<Later<Result<usize, String>>> {
+    fn remove_unreadable(self: Arc<Self>, _key: String) -> Option<Later<Result<Option<usize>, String>>> {
         None
     }
     /// Begins to carry out jobs, on the calling thread.

@@ -8,6 +8,7 @@ use ringwork_core::gossip::detector::Availability;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{Count, ImpossibleQuorum, QuorumOptions, Refusal};
+use ringwork_platform::time::Moment;
 use std::time::Duration;
 
 /// The pause before a degraded read is repeated. It doubles up to the maximum.
@@ -15,7 +16,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a read is repeated while a member is down. Replicas may then stay incomplete until it is back.
 const WAIT_WHILE_DOWN: Duration = Duration::from_secs(1);
-/// For this long after a start, a member that seems down may only not have been heard yet.
+/// For this long after a start or a pause, a member that seems down may only not have been heard yet.
 const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// What becomes of a degraded read.
@@ -37,6 +38,26 @@ fn is_member_down(node: &NodeCore) -> bool {
         counts && view.availability(id) == Availability::Down
     };
     node.clock.moment() > MEMBERS_HEARD_WITHIN && view.state().members().any(is_down)
+}
+
+/// For reads that one replica answers. A node that resumes from a pause takes its replicas for complete until another
+/// member tells it that it was seen as down, so it waits for that news.
+pub(super) async fn wait_after_pause(node: &NodeCore, deadline: Moment) -> Result<(), Refusal> {
+    let is_in_doubt = || {
+        node.pause_detector.was_paused_within(
+            MEMBERS_HEARD_WITHIN,
+            node.clock.moment(),
+            node.cluster_clock.machine_ms(),
+        ) && node.ring.load().state().was_ever_shared()
+    };
+
+    while is_in_doubt() {
+        if node.clock.moment() + PAUSE_MAX >= deadline {
+            return Err(Refusal::Incomplete);
+        }
+        tokio::time::sleep(PAUSE_MAX).await;
+    }
+    Ok(())
 }
 
 impl<V: Vnode> KeyRequest<'_, V> {

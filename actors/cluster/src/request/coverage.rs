@@ -5,6 +5,7 @@
 
 mod majority;
 
+use super::complete::wait_after_pause;
 use super::{CallError, Service};
 use crate::context::losses;
 use crate::partition::catching_up::CATCHING_UP;
@@ -91,7 +92,12 @@ impl<'a, V: Vnode> Covering<'a, V> {
             return Err(CallError::Wrong("a sum has all rows, so it takes no `rows_max`".to_owned()));
         }
 
-        let mut listing = self.list().map_err(CallError::Refused)?;
+        let node = &self.service.core().node;
+        let deadline = node.clock.moment().saturating_add(self.within);
+        wait_after_pause(node, deadline).await.map_err(CallError::Refused)?;
+
+        let left = deadline.saturating_sub(node.clock.moment());
+        let mut listing = self.within(left).list().map_err(CallError::Refused)?;
         listing.sums = Some(Vec::new());
         while let Some(batch) = listing.next().await {
             let rows = batch.map_err(failure_of_call)?;

@@ -1,6 +1,7 @@
 //! Requests for actor modules and the outbox: a command that every replica runs, several items in one write, and one
 //! read for each partition of the ring.
 
+use super::complete::wait_after_pause;
 use super::write::{OnDecline, WriteGather};
 use super::{CallError, Degraded, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::context::losses;
@@ -90,6 +91,9 @@ impl<V: Vnode> Service<V> {
                 let command = command?;
                 let deadline = deadline.unwrap_or_else(|| now() + GROUP_WITHIN);
                 let left = || deadline.saturating_sub(now());
+                if degraded != Degraded::Allowed {
+                    wait_after_pause(&self.0.node, deadline).await.map_err(CallError::Refused)?;
+                }
 
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
                 loop {

@@ -50,5 +50,9 @@ async fn remove(
         Problem::not_found("no-such-module", format!("this node has no actor module {:?}", quoted(&module)))
     })?;
     let removed = removal.await.map_err(|why| Problem::unknown(format!("{why}; it can be repeated")))?;
+    let removed = removed.ok_or_else(|| {
+        let why = "other replicas can read the entries of this key; finish the deploy or the rollback first";
+        Problem::conflict("readable-elsewhere", why)
+    })?;
     Ok(web::Json(RemovedEntries { removed }))
 }

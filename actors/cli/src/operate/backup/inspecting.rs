@@ -12,6 +12,8 @@ use super::snapshots::SnapshotModule;
 use super::storage::{PathOrUrl, StorageArguments};
 use super::taking::contents;
 use crate::operate::cluster::understood;
+use crate::operate::keep::overview;
+use crate::operate::programs::unfinished_deploy;
 use bytes::Bytes;
 use report::Report;
 use ringwork_core::internal::inspection::{DataRules, Flaw, Inspected};
@@ -246,6 +248,10 @@ async fn remove(
 ) -> Result<(), CliError> {
     let RemoveArguments { module, keys, all, settings, node } = arguments;
     let client = node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
+    if let Some(versions) = unfinished_deploy(&overview(&client).await?.reports) {
+        return Err(CliError::Failed(format!("{versions}; finish the deploy or the rollback first")));
+    }
+
     let mut removed = 0;
     let mut remove_of = async |key: &str| {
         let answer = client.post(REMOVE, Some(&json!({ "module": module, "key": key }))).await?;

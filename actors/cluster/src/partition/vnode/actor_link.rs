@@ -37,8 +37,8 @@ pub(crate) struct Actors<V: Vnode> {
     pub(crate) remove_unreadable: RemoveUnreadable<V>,
 }
 
-/// Removes the entries of a key that this program cannot read, and counts them.
-type RemoveUnreadable<V> = fn(Arc<ServiceCore<V>>, String) -> Later<Result<usize, String>>;
+/// Removes the entries of a key that this program cannot read, and counts them. `None` if others can read them.
+type RemoveUnreadable<V> = fn(Arc<ServiceCore<V>>, String) -> Later<Result<Option<usize>, String>>;
 
 /// Has an actor handle a timer or message.
 type Deliver<V> = fn(Arc<ServiceCore<V>>, Delivery) -> Later<Result<(), String>>;
