@@ -72,7 +72,13 @@ impl Clients {
             let asked = |method, path: String| {
                 let answer = ask(nodes[at], method, &path, &[], "");
                 let outcome = answer.as_ref().map(|answer| (answer.status, &answer.body));
-                if must_serve && !matches!(outcome, Some((200, _))) {
+
+                // An `at_first` cannot be repeated, so its outcome is unknown if its replica stops just then.
+                let is_restarting = self.in_use.iter().any(|lock| lock.try_read().is_err());
+                let may_be_unknown = is_restarting && (module, method) == ("tally", "PUT");
+                let is_served =
+                    outcome.is_some_and(|(status, _)| status == 200 || status == 504 && may_be_unknown);
+                if must_serve && !is_served {
                     self.faults.lock().unwrap().push(format!("{method} {path} at n{}: {outcome:?}", at + 1));
                 }
                 answer.filter(|answer| answer.status == 200).map(|answer| answer.json())
