@@ -24,7 +24,7 @@ fi
 export CARGO_PROFILE_RELEASE_STRIP=false   # allocations are counted by the names of functions
 build() { cargo build --profile "${PROFILE:-dist}" "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --features ringwork/otel \
-  --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
+  --bin ringwork --bench actor_node --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {
   local path
@@ -44,5 +44,5 @@ for argument in "$@"; do
 done
 
 exec "$(program suite)" --ringwork "$(program ringwork)" --echo "$(program echo)" --transfer "$(program transfer)" \
-  --beside-tantivy "$(program beside_tantivy)" \
+  --actor-node "$(program actor_node)" --beside-tantivy "$(program beside_tantivy)" \
   --commit "$commit" --write docs "${arguments[@]}"

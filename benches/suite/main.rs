@@ -74,6 +74,9 @@ struct Arguments {
     /// The executable of benches/echo.rs.
     #[arg(long, value_name = "FILE")]
     echo: PathBuf,
+    /// The executable of benches/actor_node.rs.
+    #[arg(long, value_name = "FILE")]
+    actor_node: PathBuf,
     /// The executable of benches/transfer.rs.
     #[arg(long, value_name = "FILE")]
     transfer: PathBuf,
@@ -168,7 +171,7 @@ fn main() -> Outcome {
         return measured;
     }
     if let Some(ledger) = arguments.peers {
-        peers::peers(&suite, ledger, &mut table)?;
+        peers::peers(&suite, ledger, arguments.actor_node, &mut table)?;
         return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);
     }
 

@@ -72,7 +72,14 @@ const ROWS: [Row; 10] = [
 const CALLS: [(&str, Work); 2] =
     [("entity: write with an idempotency key", Work::CallOnce), ("entity: read", Work::Read)];
 
-/// For each of those rows, our rounds and those of etcd.
+/// The rows of durable actor modules, each with the number of writes that a key gets beforehand.
+const ACTOR_CALLS: [(&str, Work, u64); 3] = [
+    ("actor: append with `at_all`", Work::ActorAppend, 20),
+    ("actor: replace with `at_first`", Work::ActorReplace, 1),
+    ("actor: read from two copies", Work::ActorRead, 0),
+];
+
+/// For each row of entities, our rounds and those of etcd.
 type CallCosts = Vec<[Vec<Measured>; 2]>;
 
 /// The processes of each system, in the order of [`NAMES`].
@@ -206,7 +213,7 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
 }
 
 /// The table for the manual.
-fn markdown(costs: &Costs, calls: &CallCosts, resident_mb: [f64; 3]) -> String {
+fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident_mb: [f64; 3]) -> String {
     let line = |what: &str, systems: [&[Measured]; 4]| {
         let cell = |rounds| match middle(rounds, |round| round.cpu_us) {
             none if none.is_nan() => String::new(),
@@ -223,11 +230,14 @@ fn markdown(costs: &Costs, calls: &CallCosts, resident_mb: [f64; 3]) -> String {
     for (row, [ours, redis, nats]) in ROWS.iter().zip(costs) {
         text += &line(row.what, [ours, redis, nats, &[]]);
     }
+    for ((what, ..), ours) in ACTOR_CALLS.iter().zip(actors) {
+        text += &line(what, [ours, &[], &[], &[]]);
+    }
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(calls) {
         text += &line(what, [ours, &[], &[], etcd]);
     }
     text + &format!(
-        "| resident MB of the largest process, without entities | {} | | |\n",
+        "| resident MB of the largest process, without actors and entities | {} | | |\n",
         resident_mb.map(|mb| format!("{mb:.0}")).join(" | ")
     )
 }
@@ -251,7 +261,16 @@ async fn call_costs(suite: &Suite, ledger: &Programs, others: &Path, login: &Log
     Ok(costs)
 }
 
-async fn measure(suite: &Suite, ledger: &Programs, table: &mut Table) -> Outcome {
+async fn actor_costs(suite: &Suite, actor_node: &Programs) -> Outcome<[Vec<Measured>; 3]> {
+    let cluster = secured_cluster(21, actor_node, &suite.directory.path().join("actors"))?;
+    let loads = ACTOR_CALLS.map(|(_, work, _)| entities::load(cluster.running(), Protocol::Http, work));
+    for (load, (.., writes)) in loads.iter().zip(ACTOR_CALLS) {
+        load.fill(writes).await?;
+    }
+    entities::in_turn(suite, &loads).await
+}
+
+async fn measure(suite: &Suite, [ledger, actor_node]: &[Programs; 2], table: &mut Table) -> Outcome {
     let directory = suite.directory.path().join("peers");
     let cluster = secured_cluster(1, &suite.programs, &directory)?;
     let directory = directory.join("others");
@@ -273,6 +292,7 @@ async fn measure(suite: &Suite, ledger: &Programs, table: &mut Table) -> Outcome
 
     // Their stores would go on merging during the next rounds.
     drop((cluster, redis, nats));
+    let actors = actor_costs(suite, actor_node).await?;
     let calls = call_costs(suite, ledger, &directory, &login).await?;
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(&calls) {
         compare(table, &format!("{what}, against etcd"), 1.0, ours, etcd);
@@ -281,16 +301,17 @@ async fn measure(suite: &Suite, ledger: &Programs, table: &mut Table) -> Outcome
     let Some((manual, heading)) = &suite.manual else { return Ok(()) };
     table::write_between_delimiters(
         &manual.join("performance.md"),
-        &format!("{heading}{}", markdown(&costs, &calls, resident_mb)),
+        &format!("{heading}{}", markdown(&costs, &calls, &actors, resident_mb)),
     )?;
     Ok(std::fs::write(manual.join("latency.svg"), plot::svg(&curves)?)?)
 }
 
 /// Measures all systems, and writes the table and the plot of the manual.
-pub fn peers(suite: &Suite, ledger: PathBuf, table: &mut Table) -> Outcome {
-    let ledger = Programs { ringwork: ledger, has_kv: false, ..suite.programs.clone() };
+pub fn peers(suite: &Suite, ledger: PathBuf, actor_node: PathBuf, table: &mut Table) -> Outcome {
+    let programs =
+        [ledger, actor_node].map(|ringwork| Programs { ringwork, has_kv: false, ..suite.programs.clone() });
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
-        .block_on(measure(suite, &ledger, table))
+        .block_on(measure(suite, &programs, table))
 }

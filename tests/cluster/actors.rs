@@ -1,16 +1,19 @@
 //! What docs/actors.md and docs/timers.md say, tested through the public calls.
 
+mod hooks;
 mod jobs;
 mod probe;
 mod unasked;
+mod under_load;
 
-use crate::harness::{Machine, become_one, settle, simulate};
+use crate::harness::{Machine, become_one, network, settle, simulate};
 use crate::{eventually, run, stop};
 use probe::{Ask, Do, Everywhere, First, Journal, Probe, Webhook};
 use ringwork::modules::ActorFactory;
 use ringwork::prelude::*;
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::node::Node;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -147,6 +150,26 @@ fn each_kind_of_call_reaches_its_replicas() {
 
         let keys = async || cluster.probe(1).ask_all(Ask::Keys, 0, |sum, keys| sum + keys.len()).await;
         eventually("each key is counted once", async || keys().await == Ok(60)).await;
+    });
+}
+
+#[test]
+fn the_minority_side_of_a_partition_refuses_to_ask_all() {
+    on_nodes::<false>(3, async |cluster| {
+        cluster.first("ann", Do::Count).await.unwrap();
+        for other in [2, 3] {
+            network().cut(1, other);
+            network().cut(other, 1);
+        }
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        cluster.first("bob", Do::Count).await.unwrap();
+
+        let count = |sum: usize, keys: BTreeMap<String, u64>| sum + keys.len();
+        assert_eq!(cluster.probe(1).ask_all(Ask::Keys, 0, count).await, Ok(2));
+        let minority = cluster.probe(0);
+        assert_eq!(minority.ask_all(Ask::Keys, 0, count).await, Err(CallError::Refused(Refusal::Incomplete)));
+        assert_eq!(minority.all().allow_degraded().ask(Ask::Keys, 0, count).await, Ok(1));
+        network().mend_all();
     });
 }
 

@@ -72,13 +72,7 @@ impl Clients {
             let asked = |method, path: String| {
                 let answer = ask(nodes[at], method, &path, &[], "");
                 let outcome = answer.as_ref().map(|answer| (answer.status, &answer.body));
-
-                // An `at_first` cannot be repeated, so its outcome is unknown if its replica stops just then.
-                let is_restarting = self.in_use.iter().any(|lock| lock.try_read().is_err());
-                let may_be_unknown = is_restarting && (module, method) == ("tally", "PUT");
-                let is_served =
-                    outcome.is_some_and(|(status, _)| status == 200 || status == 504 && may_be_unknown);
-                if must_serve && !is_served {
+                if must_serve && !matches!(outcome, Some((200, _))) {
                     self.faults.lock().unwrap().push(format!("{method} {path} at n{}: {outcome:?}", at + 1));
                 }
                 answer.filter(|answer| answer.status == 200).map(|answer| answer.json())
@@ -258,6 +252,22 @@ fn a_strict_check_fails_while_a_replica_cannot_be_read() {
     assert_eq!(cluster.ask(0, "PUT", "/meter/ann/5", "").status, 200);
     cluster.stop(2);
     says(&cluster, "1", &["modules", "check", "--strict"], false, "some replicas were not checked");
+}
+
+#[test]
+fn the_check_fails_for_an_actor_that_is_no_longer_durable() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Launch::new(directory.path()).by(&example("durable_chat")).attempt().unwrap();
+    let check = |program| run(program, "", node.address, &["modules", "check"]);
+    assert!(check("memory_chat").0, "nothing is stored yet");
+
+    assert_eq!(node.ask("POST", "/log/ann", "hello").status, 200);
+    let (is_safe, printed) = check("memory_chat");
+    assert!(
+        !is_safe && printed.contains("log: it has data in the store, so it has to stay DURABLE"),
+        "{printed}"
+    );
+    assert!(check("durable_chat").0);
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
     fn handoff_starting(&mut self, ctx: &mut Context<Self>) {}
     /// The partition stays after all.
     fn handoff_cancelled(&mut self, ctx: &mut Context<Self>) {}
-    /// Another node has the entries now. The actor stops once it has replied to all messages.
+    /// Another node has the partition now. The actor stops once it has replied to all calls.
     fn handoff_finished(&mut self, ctx: &mut Context<Self>) {}
     /// Called last after a handoff, to delete what the actor keeps outside of itself.
     fn delete(&mut self) {}

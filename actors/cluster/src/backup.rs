@@ -97,6 +97,11 @@ pub fn services(node: &NodeCore) -> Vec<&'static str> {
     node.modules.all().into_iter().map(|(name, _)| name).chain(of_snapshots).collect()
 }
 
+/// Those of them whose vnodes keep their data in the store.
+pub fn durable_services(node: &NodeCore) -> Vec<&'static str> {
+    node.modules.all().into_iter().filter(|(_, it)| !it.is_in_memory()).map(|(name, _)| name).collect()
+}
+
 /// Such a module is read and restored as `NAME@ID`, with the id of a snapshot or of a backup.
 fn with_snapshot(node: &NodeCore, name: &str) -> Option<(Arc<dyn SnapshotBackup>, String)> {
     let backup = node.entity_hooks()?.backup.clone();

@@ -46,6 +46,10 @@ const WRITE_PAUSE: Duration = Duration::from_millis(300);
 const READS_MAX: usize = 4;
 
 impl<V: Vnode> Reachable for ServiceCore<V> {
+    fn is_in_memory(&self) -> bool {
+        V::IN_MEMORY
+    }
+
     fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>> {
         // A constant condition keeps the rest from being compiled for a module without jobs.
         if const { V::OUTBOX.is_none() } {

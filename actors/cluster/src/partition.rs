@@ -14,6 +14,7 @@ pub(crate) mod listings;
 pub mod messages;
 pub mod relay;
 pub mod remote;
+pub(crate) mod responsiveness;
 pub(crate) mod sealed_read;
 pub mod service_core;
 pub mod switch;

@@ -58,6 +58,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+/// How long a stopping node waits between the end of its actors and the announcement of its stop.
+const REFUSALS_ARRIVE_WITHIN: Duration = Duration::from_millis(250);
+
 type Start = Box<dyn FnOnce(Arc<NodeCore>) -> StartedService>;
 /// The handles through which services are called, by module type.
 type Handles = BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>;
@@ -294,6 +297,12 @@ impl Node {
         self.refuse_new_work();
         if let Some(hooks) = self.core.entity_hooks() {
             let _ = tokio::time::timeout(patience, hooks.lifecycle.clone().stop()).await;
+        }
+
+        // Members give up their requests to a node when it announces its stop. A message for an actor would then end as
+        // unknown, so those that are on their way get the time to be refused.
+        if self.core.modules.has_actors() && self.core.ring.load().state().was_ever_shared() {
+            tokio::time::sleep(patience.min(REFUSALS_ARRIVE_WITHIN)).await;
         }
 
         // This ends the running transfers. They are resumed from their last acknowledged key.

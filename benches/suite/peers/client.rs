@@ -48,6 +48,10 @@ pub enum Work {
     List(&'static str, &'static str),
     /// Has one entity send a message to another.
     Transfer,
+    /// Sends an actor an `at_all` message, an `at_first` message, or a read.
+    ActorAppend,
+    ActorReplace,
+    ActorRead,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -323,6 +327,9 @@ impl Client {
                     format_args!("POST /accounts/sender/transfer"),
                     r#"{"to":"receiver","cents":1}"#,
                 ),
+                Work::ActorAppend => self.http_request(format_args!("POST /logs/{key}"), &text()),
+                Work::ActorReplace => self.http_request(format_args!("PUT /notes/{key}"), &text()),
+                Work::ActorRead => self.http_request(format_args!("GET /notes/{key}"), ""),
                 Work::Page => self.http_request(format_args!("GET /chat/users/{key}/messages?limit=20"), ""),
                 Work::Put => self.http_request(format_args!("PUT /buckets/b/keys/{key}"), value),
                 Work::Get => self.http_request(format_args!("GET /buckets/b/keys/{key}?r=1"), ""),

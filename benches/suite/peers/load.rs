@@ -51,7 +51,7 @@ fn mixed(number: u64) -> u64 {
 impl Load<'_> {
     pub fn keys(&self) -> u64 {
         match self.work {
-            Work::Append | Work::Page => USERS,
+            Work::Append | Work::Page | Work::ActorAppend => USERS,
             Work::CallOneKey => 1,
             _ => KEYS,
         }

@@ -295,6 +295,20 @@ fn a_sweep_of_a_stale_copy_removes_no_renewal() {
 }
 
 #[test]
+fn an_actor_is_told_of_a_rollback_before_it_stops() {
+    simulate(async {
+        let mut cluster = Cluster::<false>::of(3).await;
+        let [first, ..] = cluster.replicas();
+        cluster.set(0, 1, 1).await;
+        cluster.set_behind_the_first(1, 2).await;
+
+        cluster.tick(first, sweep).await;
+        stop(cluster.nodes.remove(first.0)).await;
+        assert_eq!(cluster.rolled_back().await.len(), 1);
+    });
+}
+
+#[test]
 fn unseen_writes_of_other_entries_do_not_prevent_a_sweep() {
     simulate(async {
         let cluster = Cluster::<false>::of(3).await;

@@ -2,6 +2,7 @@
 //! kind of message. Core decides which reply counts, and which entries differ.
 
 use super::{ActorModule, Call, Hosted, OfActor, encoding, handles, require_listed};
+use crate::partition::responsiveness::Responsiveness;
 use crate::request::{
     CallError, Degraded, KeyRequest, Objections, Runner, Service, done_or_aborted, freshness, of_majority,
 };
@@ -24,6 +25,7 @@ use ringwork_core::routing::coordination::moving;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::locks::locked;
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Moment;
 use serde::Serialize;
@@ -340,24 +342,37 @@ impl<A: ActorModule> ActorAt<'_, A> {
         let mut refusing = Vec::new();
         let mut refusal = still_differing();
         let mut round = 0;
+        let mut may_skip_probe = head.timer.is_none();
         while round <= COMPARISONS_MAX && refusing.len() < self.request(deadline).writable()?.len() {
             head.fresh = freshness(&self.service.core().node, round);
             let has_moved = refusal == moving();
-            let first =
-                self.prepare(&mut head, &refusing, has_moved, deadline).await.map_err(nothing_done)?;
+            let unprobed = if std::mem::take(&mut may_skip_probe) {
+                self.prepare_without_probe(&mut head, deadline).await
+            } else {
+                None
+            };
+            let first = match unprobed {
+                Some(first) => first,
+                // This future is large, and a busy node seldom needs it.
+                None => Box::pin(self.prepare(&mut head, &refusing, has_moved, deadline))
+                    .await
+                    .map_err(nothing_done)?,
+            };
 
             // A replica that has become incomplete may have restarted, and lost what it had.
             let runner = if first.is_complete { Runner::OnlyComplete } else { Runner::Only };
             let request = self.request(deadline).by(runner(first.entry));
             let mut objections = Objections::default();
             let written = request.run_checked(command(head.clone()), &mut objections).await?;
+            let was_probed = head.take_expected_digest().is_none();
+
             // An overloaded replica goes on writing, so no other one may take its place.
             if let Verdict::Refused(why) = &written.verdict
                 && *why != Refusal::Overloaded
             {
                 if *why == moving() || *why == Refusal::Incomplete {
                     // It is still the first replica, but it has to be read again.
-                    round += 1;
+                    round += u32::from(was_probed);
                 } else {
                     refusing.push(first.entry.partition);
                 }
@@ -367,11 +382,43 @@ impl<A: ActorModule> ActorAt<'_, A> {
 
             done_or_aborted(written.verdict, objections.failure)?;
             if let Some(reply) = reply_of(answer_of(written.reply.ok_or(CallError::Unknown)?)?)? {
+                let FirstReplica { entry, .. } = first;
+                self.with_responsiveness(|seen, now| seen.note_reply(entry.node, entry.partition, now));
                 return Ok(reply);
             }
-            round += 1;
+            round += u32::from(was_probed);
         }
         Err(CallError::Refused(refusal))
+    }
+
+    fn with_responsiveness<T>(&self, look: impl FnOnce(&mut Responsiveness, Moment) -> T) -> Option<T> {
+        let core = self.service.core();
+        let now = core.node.clock.moment();
+        Some(look(&mut locked(&core.actors.as_ref()?.responsiveness), now))
+    }
+
+    /// Reads the digest of one other replica, and has the first replica compare it with its own when the message
+    /// arrives. Together they are a read quorum. `None` if the usual preparation is needed.
+    async fn prepare_without_probe(&self, head: &mut CallHead, deadline: Moment) -> Option<FirstReplica> {
+        let (entry, other) = self.request(deadline).pair_before_write()?;
+        let is_responsive =
+            |seen: &mut Responsiveness, now| seen.try_without_probe(entry.node, entry.partition, now);
+        if !self.with_responsiveness(is_responsive)? {
+            return None;
+        }
+
+        let read = command(CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms));
+        let latencies = &self.service.core().node.peers.latencies;
+        let patience = latencies.patience_with([other.node].into_iter());
+        let left = deadline.saturating_sub(self.service.core().node.clock.moment());
+        let answer = answer_of(self.service.read_replica(&other, &read, patience.min(left)).await?).ok()?;
+        if !answer.is_complete || answer.handled == Handled::Differs {
+            return None;
+        }
+
+        head.order_after(answer.latest, self.service.id_above(answer.latest));
+        head.expect_digest(answer.digest);
+        Some(FirstReplica { entry, digest: answer.digest, is_complete: true })
     }
 
     /// Returns the first available replica, after it has been sent all earlier writes that it lacks.

@@ -19,7 +19,7 @@ use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
 use crate::partition::remote::MESSAGE_UNREADABLE;
 use crate::partition::vnode::{Notice, PendingCall};
-use actix::{ActorFuture, AsyncContext, Context};
+use actix::{ActorContext, ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::internal::quarantine::MethodCall;
 use ringwork_core::module::call_id::CallId;
@@ -27,6 +27,7 @@ use ringwork_core::module::entries::{
     Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Versions,
 };
 use ringwork_core::module::outbox::{JobName, Starter};
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::activity::{Kind, Measurement, Outcome, Subject};
@@ -269,6 +270,7 @@ impl<A: ActorModule> Dispatcher<A> {
             | Work::Checked(_)
             | Work::RolledBack(..)
             | Work::TimersStored(_)
+            | Work::Notice(_)
             | Work::End
                 if self.restoring.get() > 0 =>
             {
@@ -301,25 +303,37 @@ impl<A: ActorModule> Dispatcher<A> {
                 && self.put_off.borrow().is_empty()
                 && (self.checks.get(), self.restoring.get()) == (0, 0)
         };
-        if !self.is_ending.get() || !is_idle() {
+        // An actor that has called `ctx.stop()` gets no more work, so it would miss its end.
+        let is_ending = self.is_ending.get() || self.is_gone.get() && !ctx.state().alive();
+        if !is_ending || !is_idle() {
             return;
         }
 
-        // If actix called this hook, nothing could read the actor's entries afterwards.
+        // If actix called these hooks, nothing could read the actor's entries afterwards.
         self.has_stopped.set(true);
+        let _cannot_refuse = actor.stopping(ctx);
         actor.stopped(ctx);
         self.take_last_changes(actor);
-        if self.is_gone.take() {
+
+        // If the partition has come back meanwhile, its new actor may use what this one would delete.
+        let actors = &self.node().modules.actors;
+        if self.is_gone.take()
+            && !actors.has_successor(A::SERVICE, self.inbox.place.partition, &self.inbox.run)
+        {
             actor.delete();
         }
 
+        // Only unwinding keeps actix from calling the hooks of a stopping actor again.
+        if !ctx.state().alive() {
+            resume_unwind(Box::new("the actor has stopped itself"));
+        }
         // No interval or message may run before the supervisor has dropped the actor.
         ctx.wait(actix::fut::wrap_future(std::future::pending()));
     }
 
     fn call(
         &self,
-        head: Box<CallHead>,
+        mut head: Box<CallHead>,
         awaited: PendingCall<OfActor<A>>,
         actor: &mut A,
         ctx: &mut Context<A>,
@@ -356,7 +370,7 @@ impl<A: ActorModule> Dispatcher<A> {
         // Digests pass a lock, behind which this replica may have acknowledged writes that the actor has not got.
         let is_behind = head.mode == Mode::Digest
             && self.holds.borrow().get(&head.key).is_some_and(|hold| !hold.news.is_empty());
-        if is_behind || !self.versions.borrow().has(&head.needs) {
+        if is_behind || !self.has_needed_entries(&mut head) {
             answer.handled = Handled::Differs;
         }
         if head.mode == Mode::Digest || answer.handled == Handled::Differs {
@@ -376,6 +390,21 @@ impl<A: ActorModule> Dispatcher<A> {
 
         let shared = Arc::new(self.share(&head));
         self.begin(&head, Open { shared, mode: head.mode, answer, awaited, measurement: None }, actor, ctx);
+    }
+
+    /// Whether the actor has what the caller has found at other replicas.
+    fn has_needed_entries(&self, head: &mut CallHead) -> bool {
+        let Some(expected) = head.take_expected_digest() else {
+            return self.versions.borrow().has(&head.needs);
+        };
+        debug_assert!(
+            head.timer.is_none(),
+            "a timer can be put off after this, and would not be checked again"
+        );
+
+        let (digest, latest) = self.versions.borrow_mut().digest(&head.key);
+        head.keep_after(latest);
+        digest == expected || planted(Mutant::CallUnreadReplica)
     }
 
     fn begin(&self, head: &CallHead, mut open: Open<A>, actor: &mut A, ctx: &mut Context<A>) {

@@ -151,6 +151,7 @@ pub(super) fn actors<A: ActorModule>() -> Actors<OfActor<A>> {
                 Service::new(service).at(key).remove_unreadable().await.map_err(|error| error.to_string())
             })
         },
+        responsiveness: Mutex::default(),
     }
 }
 

@@ -129,6 +129,25 @@ impl ActorHealth {
         }
     }
 
+    /// Whether a later run than this one has the partition.
+    pub(crate) fn has_successor(&self, module: &str, partition: Partition, run: &Arc<ActorRun>) -> bool {
+        let all = locked(&self.0);
+        let present = all.get(module).and_then(|actors| actors.get(&partition)?.run.as_ref());
+        present.is_some_and(|present| !Arc::ptr_eq(present, run))
+    }
+
+    /// Whether the last runs of this actor have failed soon after their start.
+    pub(crate) fn fails_repeatedly(&self, module: &str, partition: Partition) -> bool {
+        let all = locked(&self.0);
+        let failure = all.get(module).and_then(|actors| actors.get(&partition)?.failure.as_ref());
+        failure.is_some_and(|failure| failure.is_repeated)
+    }
+
+    /// Whether this node has had any actor.
+    pub(crate) fn has_any(&self) -> bool {
+        locked(&self.0).values().any(|actors| !actors.is_empty())
+    }
+
     pub(crate) fn are_stopping(&self) -> bool {
         self.1.load(Ordering::Relaxed)
     }

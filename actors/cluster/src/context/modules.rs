@@ -64,6 +64,8 @@ pub struct Page {
 
 /// A service without its type parameter. Services without an outbox refuse or ignore all of this.
 pub trait Reachable: Any + Send + Sync {
+    /// See `Vnode::IN_MEMORY`.
+    fn is_in_memory(&self) -> bool;
     /// Has the module handle a timer or message.
     fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>>;
     /// Up to `most` jobs on this node whose last attempt has failed, and that are `wanted`. It reads from the disk.
@@ -144,6 +146,12 @@ impl Modules {
     #[doc(hidden)]
     pub async fn stop_actors(&self, patience: Duration) {
         self.actors.stop(patience).await;
+    }
+
+    /// Whether an actor module has run here.
+    #[doc(hidden)]
+    pub fn has_actors(&self) -> bool {
+        self.actors.has_any()
     }
 
     pub(crate) fn backlog(&self) -> Option<String> {

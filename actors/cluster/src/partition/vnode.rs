@@ -85,7 +85,8 @@ struct RunningVnode<V: Vnode> {
     partition: Partition,
     service: Arc<ServiceCore<V>>,
     master: Postbox<VnodeMaster<V>>,
-    me: Option<Postbox<VnodeActor<V>>>,
+    /// Shared, because each clone of an actix address allocates.
+    me: Option<Arc<Postbox<VnodeActor<V>>>>,
     state: Option<Opened<V>>,
     /// The last of this keyspace's writes that the storage thread has committed.
     committed: Arc<AtomicU64>,
@@ -174,7 +175,7 @@ impl<V: Vnode> RunningVnode<V> {
             partition,
             service,
             master,
-            me: Some(me),
+            me: Some(Arc::new(me)),
             state: Some(opened),
             committed: Arc::default(),
             later_commands: 0,

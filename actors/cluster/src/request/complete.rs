@@ -7,6 +7,7 @@ use ringwork_core::cluster::membership::Member;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Count, ImpossibleQuorum, QuorumOptions, Refusal};
 use ringwork_platform::time::Moment;
 use std::time::Duration;
@@ -60,6 +61,27 @@ pub(super) async fn wait_after_pause(node: &NodeCore, deadline: Moment) -> Resul
     Ok(())
 }
 
+/// For reads that one replica answers. On the minority side of a network partition, replicas take themselves for
+/// complete, and miss the writes of the majority.
+pub(super) async fn wait_for_majority(node: &NodeCore, deadline: Moment) -> Result<(), Refusal> {
+    let sees_majority = || {
+        let view = node.ring.load();
+        let holders = view.state().members().filter(|(id, _)| view.state().held_by(*id).next().is_some());
+        let lead = holders.map(|(id, _)| if view.availability(id) == Availability::Down { -1 } else { 1 });
+        lead.sum::<i64>() > 0
+    };
+
+    let now = node.clock.moment();
+    let until = deadline.min(MEMBERS_HEARD_WITHIN.max(now) + WAIT_WHILE_DOWN);
+    while !sees_majority() {
+        if node.clock.moment() + PAUSE_MAX >= until {
+            return Err(Refusal::Incomplete);
+        }
+        tokio::time::sleep(PAUSE_MAX).await;
+    }
+    Ok(())
+}
+
 impl<V: Vnode> KeyRequest<'_, V> {
     /// Makes this the read before a write with these quorums. It must not need more replicas than the write.
     #[doc(hidden)]
@@ -68,6 +90,25 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
         let (r, pr) = (at_most_majority(rules.w.max(rules.pw)), at_most_majority(rules.pw));
         Ok(Self { options: QuorumOptions { r, pr, ..self.options }, ..self })
+    }
+
+    /// The first replica and the nearest other one, if these two primaries are enough for the read before a write.
+    pub(crate) fn pair_before_write(self) -> Option<(PreflistEntry, PreflistEntry)> {
+        let request = self.before_write().ok()?;
+        let (rules, _) = request.begin().ok()?;
+        let preflist = request.preflist(&rules);
+        let is_usual = preflist.iter().all(|entry| entry.role == Role::Primary);
+        if rules.r != 2 || rules.node_confirms.is_some() || !is_usual {
+            return None;
+        }
+
+        let node = &request.service.0.node;
+        let (first, others) = preflist.split_first()?;
+        let latencies = &node.peers.latencies;
+        let is_quick =
+            |other: &&PreflistEntry| !latencies.is_slow(other.node) && !latencies.is_late(other.node);
+        let own = others.iter().find(|other| other.node == node.id);
+        Some((*first, *own.or_else(|| others.iter().find(is_quick))?))
     }
 
     /// As [`Self::read`], with a rule for a degraded result.

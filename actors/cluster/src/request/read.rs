@@ -348,8 +348,9 @@ impl<V: Vnode> ReadGather<V> {
 
         let to_read =
             if self.digest.is_some() { V::needs_full_read(&self.command, &replies) } else { Vec::new() };
-        let to_read: Vec<usize> =
-            to_read.into_iter().filter_map(|replied| at.get(replied).copied()).collect();
+        // A module cannot always tell a full reply from a digest.
+        let to_read = to_read.into_iter().filter_map(|replied| at.get(replied).copied());
+        let to_read: Vec<usize> = to_read.filter(|place| !state.places[*place].whole).collect();
         if to_read.is_empty() {
             drop(state);
             return Some(self.service.resolve(&self.command, self.deadline, degraded, &entries, &replies));

@@ -1,7 +1,7 @@
 //! Requests for actor modules and the outbox: a command that every replica runs, several items in one write, and one
 //! read for each partition of the ring.
 
-use super::complete::wait_after_pause;
+use super::complete::{wait_after_pause, wait_for_majority};
 use super::write::{OnDecline, WriteGather};
 use super::{CallError, Degraded, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::context::losses;
@@ -93,6 +93,10 @@ impl<V: Vnode> Service<V> {
                 let left = || deadline.saturating_sub(now());
                 if degraded != Degraded::Allowed {
                     wait_after_pause(&self.0.node, deadline).await.map_err(CallError::Refused)?;
+                }
+                // Counting the members takes long in a large ring, so it is done for the first partition only.
+                if degraded != Degraded::Allowed && group == Partition(0) {
+                    wait_for_majority(&self.0.node, deadline).await.map_err(CallError::Refused)?;
                 }
 
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };

@@ -43,6 +43,15 @@ impl CallId {
         ReplicaId(SipHasher13::new_with_keys(self.origin, self.time.0).hash(&[]))
     }
 
+    /// Carries a digest in a field that earlier releases read as an id.
+    pub(crate) fn of_digest(digest: u64) -> Self {
+        Self { origin: digest, ..Self::default() }
+    }
+
+    pub(crate) fn as_digest(self) -> u64 {
+        self.origin
+    }
+
     /// The least id after this one.
     pub(crate) fn next(self) -> Self {
         let later = Self { time: self.time.successor(), origin: 0 };

@@ -412,6 +412,14 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         }
     }
 
+    fn digest(command: &Self::Command) -> Option<Self::Command> {
+        protocol::digest_read(command)
+    }
+
+    fn needs_full_read(_: &Self::Command, replies: &[Self::Reply]) -> Vec<usize> {
+        protocol::needs_full_read(replies)
+    }
+
     fn resolve(command: &Self::Command, replies: &[Self::Reply]) -> Option<Resolution<Self>> {
         protocol::resolve(command, replies)
     }

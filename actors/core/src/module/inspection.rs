@@ -35,6 +35,8 @@ pub struct DataRules {
     pub service: &'static str,
     /// See [`Vnode::IS_HAND_WRITTEN`].
     pub is_hand_written: bool,
+    /// See [`Vnode::IN_MEMORY`].
+    pub is_in_memory: bool,
     /// Checks an item in the encoding of backups.
     pub inspect: fn(&[u8]) -> Inspected,
     /// See [`Vnode::check_message`].
@@ -49,6 +51,7 @@ impl DataRules {
         Self {
             service: V::SERVICE,
             is_hand_written: V::IS_HAND_WRITTEN,
+            is_in_memory: V::IN_MEMORY,
             inspect: inspect::<V>,
             check_message: V::check_message,
             begin_recovery: recovery::begin_for::<V::Item>,

@@ -215,9 +215,17 @@ async fn check(arguments: CheckArguments, modules: Modules, output: &mut dyn Wri
         }
     } else {
         let client = node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
-        for module in contents(&client).await?.services.iter().filter(|module| program.needs_check(module)) {
+        let cluster = contents(&client).await?;
+        for module in cluster.services.iter().filter(|module| program.needs_check(module)) {
             let mut items = live_items(&client, module).await?;
+            let checked_before = report.checked;
             program.check(module, &mut items, &mut report).await?;
+
+            let is_in_memory = program.rules(module).is_some_and(|rules| rules.is_in_memory);
+            if is_in_memory && cluster.durable.contains(module) && report.checked > checked_before {
+                let why = "it has data in the store, so it has to stay DURABLE".to_owned();
+                report.add(module, "", Flaw::Unreadable(why));
+            }
             if let Items::Live(replicas) = items {
                 report.add_missing(module, &replicas.missing);
             }

@@ -105,6 +105,13 @@ impl<A: ActorModule> Dispatcher<A> {
 
     /// The error for a call that is about an entry which cannot be read.
     pub(super) fn why_unreadable(&self, key: &Blob, mode: Mode) -> Option<String> {
+        if self.restoring.get() == 0
+            && !self.undone.borrow().is_empty()
+            && (matches!(mode, Mode::Group(_)) || self.is_being_restored(key))
+        {
+            return Some("the partition has moved before the actor has got its entries back".to_owned());
+        }
+
         let unreadable = Some(self.unreadable.borrow()).filter(|unreadable| !unreadable.is_empty())?;
         let ((key, _), why) = if let Mode::Group(group) = mode {
             let size = self.node().ring.load().size();
@@ -129,9 +136,11 @@ impl<A: ActorModule> Dispatcher<A> {
     }
 
     /// A commit that restores entries has run. If some are still missing after the last one, the actor is restarted.
+    /// A dismissed actor gets no entries any more, and only their keys fail: it still has to end in order.
     pub(super) fn restored(&self) {
         self.restoring.set(self.restoring.get() - 1);
-        if self.restoring.get() == 0 && !self.undone.borrow().is_empty() {
+        let is_dismissed = self.inbox.is_dismissed.load(Ordering::Relaxed);
+        if self.restoring.get() == 0 && !self.undone.borrow().is_empty() && !is_dismissed {
             std::panic::resume_unwind(Box::new("the changes of a call could not be undone"));
         }
     }

@@ -194,7 +194,9 @@ impl<A: ActorModule> Dispatcher<A> {
 
         let restore = self.take_back(key.as_bytes(), actor);
         let items = unseen.into_iter().take(TURN_ITEMS_MAX).map(Stored::of_entry).collect();
-        let guard = AfterCommit(self.inbox.clone(), vec![Work::Restored, Work::RolledBack(key, error)]);
+
+        // In this order the hook waits for the entries, and an actor that is ending waits for the hook.
+        let guard = AfterCommit(self.inbox.clone(), vec![Work::RolledBack(key, error), Work::Restored]);
         self.inbox.place.unasked().with_guard(guard).finish(self.commit_of(items, restore, true));
     }
 

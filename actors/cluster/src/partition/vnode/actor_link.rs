@@ -6,6 +6,7 @@ use super::{Complete, Continue, HeldMessage, RunningVnode, VnodeActor};
 use crate::context::troubles;
 use crate::partition::messages::{Asked, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
+use crate::partition::responsiveness::Responsiveness;
 use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
 use actix::Handler;
 use ringwork_core::cluster::membership::Ownership;
@@ -35,6 +36,7 @@ pub(crate) struct Actors<V: Vnode> {
     pub(crate) forward: fn(&mut V::Command),
     pub(crate) deliver: Deliver<V>,
     pub(crate) remove_unreadable: RemoveUnreadable<V>,
+    pub(crate) responsiveness: Mutex<Responsiveness>,
 }
 
 /// Removes the entries of a key that this program cannot read, and counts them. `None` if others can read them.
@@ -74,7 +76,7 @@ pub(crate) enum Notice {
 pub(crate) struct Place<V: Vnode> {
     pub(crate) service: Arc<ServiceCore<V>>,
     pub(crate) partition: Partition,
-    vnode: Postbox<VnodeActor<V>>,
+    vnode: Arc<Postbox<VnodeActor<V>>>,
     awaited: Weak<()>,
 }
 
@@ -223,6 +225,10 @@ impl<V: Vnode> Sink<V> for Forward<V> {
                 awaited.place.service.replicate(touched)
             }
             ran @ VnodeAnswer::Ran { .. } => awaited.reply.answer(ran),
+            _ if awaited.reply.is_nobody() => {
+                let text = "a change without a call may be lost: the new holder has not confirmed it";
+                tracing::error!(service = V::SERVICE, partition = awaited.place.partition.0, "{text}");
+            }
             // The actor has run, so the request must not count as refused.
             _ => {}
         }
@@ -234,6 +240,12 @@ impl<V: Vnode> RunningVnode<V> {
         self.actor_link =
             self.service.actors.as_ref().zip(self.place()).map(|(actors, place)| (actors.link)(place));
         self.notice_if_held();
+
+        // A transfer outlasts a restart of the vnode. A hook that panics each time must not prevent it, though.
+        let fails = || self.service.node.modules.actors.fails_repeatedly(V::SERVICE, self.partition);
+        if self.actor_link.is_some() && !fails() && self.dirty_keys.is_some() {
+            self.notice(Notice::Sending);
+        }
     }
 
     fn place(&self) -> Option<Place<V>> {

@@ -1,8 +1,8 @@
 //! The commands and replies of an actor module, and how the replies of several replicas become one.
 //!
-//! A reply of an actor cannot be joined with another one. So each replica adds a digest of the key's entries. If the
-//! digests differ, the caller lists the entries, sends all replicas those that differ, and asks again. A replica that
-//! was compared and has these entries then has every acknowledged write.
+//! A reply of an actor cannot be joined with another one. So one replica handles a read, and each adds a digest of the
+//! key's entries. If the digests differ, the caller lists the entries, sends all replicas those that differ, and asks
+//! again. A replica that was compared and has these entries then has every acknowledged write.
 
 use super::stored::Entry;
 use super::{EntryModule, OfEntries, Stored};
@@ -28,7 +28,7 @@ pub enum Mode {
     All,
     /// One, which sends the changed entries to the others.
     First,
-    /// A read quorum. The message changes nothing.
+    /// One or more of a read quorum. The message changes nothing.
     Read,
     /// None: only the digest is wanted.
     Digest,
@@ -101,6 +101,26 @@ impl CallHead {
         matches!(self.mode, Mode::Group(_)) && !self.compared.is_empty()
     }
 
+    /// Has the first replica handle the call only if its entries have this digest. It is sent as the need for an entry
+    /// that cannot exist, so an earlier release answers that the replicas differ.
+    #[doc(hidden)]
+    pub fn expect_digest(&mut self, digest: u64) {
+        self.needs = vec![(Blob::default(), CallId::of_digest(digest))];
+    }
+
+    /// Removes what [`Self::expect_digest`] has set, and returns it.
+    #[doc(hidden)]
+    pub fn take_expected_digest(&mut self) -> Option<u64> {
+        self.needs.pop_if(|(stored_key, _)| stored_key.is_empty()).map(|(_, need)| need.as_digest())
+    }
+
+    /// Moves a call behind a change of its key that [`Self::order_after`] has not been told of.
+    #[doc(hidden)]
+    pub fn keep_after(&mut self, latest: HybridTime) {
+        let after = |id: CallId| id.at(id.time().max(latest.successor()));
+        (self.version, self.entries_version) = (after(self.version), after(self.entries_version));
+    }
+
     /// Orders a call to the first replica, which begins `now`, after the `latest` change of its key. Its entries are
     /// dated back as far as that allows: a message to all replicas that is under way, and that it does not see, stays.
     pub fn order_after(&mut self, latest: HybridTime, now: CallId) {
@@ -148,6 +168,13 @@ impl<M> Answer<M> {
     pub fn new(partition: Partition, handled: Handled) -> Self {
         let (digest, latest, overtaken) = Default::default();
         Self { partition, is_complete: false, handled, digest, latest, overtaken }
+    }
+}
+
+impl<M> Answer<M> {
+    /// Whether this may be the answer to a digest read. A reply of the type `()` looks the same.
+    fn lacks_reply(&self) -> bool {
+        matches!(&self.handled, Handled::Done(reply) if reply.is_empty())
     }
 }
 
@@ -276,6 +303,23 @@ impl<M> Clone for EntriesReply<M> {
 impl<M: EntryModule> Wire for EntriesCommand<M> {}
 impl<M: EntryModule> Wire for EntriesReply<M> {}
 
+/// After a comparison any of the replicas may be the one whose reply counts, so then all of them handle the read.
+fn has_digest_read(call: &CallHead) -> bool {
+    call.mode == Mode::Read && call.compared.is_empty()
+}
+
+pub(super) fn digest_read<M>(command: &EntriesCommand<M>) -> Option<EntriesCommand<M>> {
+    let EntriesCommand::Call(call) = command else { return None };
+    let digest = || CallHead::new(&call.key, Default::default(), Mode::Digest, call.id, call.now_ms);
+    has_digest_read(call).then(|| EntriesCommand::Call(Box::new(digest())))
+}
+
+/// The replica that is to handle a read, if those that have answered have only sent digests.
+pub(super) fn needs_full_read<M>(replies: &[EntriesReply<M>]) -> Vec<usize> {
+    let lacks_reply = |reply: &EntriesReply<M>| matches!(reply, EntriesReply::Answer(it) if it.lacks_reply());
+    Vec::from_iter(replies.iter().all(lacks_reply).then_some(0))
+}
+
 pub(super) fn resolve<M: EntryModule>(
     command: &EntriesCommand<M>,
     replies: &[EntriesReply<M>],
@@ -314,7 +358,7 @@ fn choose<M>(call: &CallHead, answers: &[&Answer<M>]) -> Option<Answer<M>> {
     let chosen = if matches!(call.mode, Mode::Group(_)) {
         usable.max_by_key(|answer| (answer.is_complete, answer.digest))
     } else if answers.iter().all(|answer| is_usable(answer) && answer.digest == first.digest) {
-        Some(first)
+        usable.find(|answer| !answer.lacks_reply()).or(Some(first))
     } else {
         // An incomplete replica may be on another node than the one that was compared for its partition.
         let is_any_complete = answers.iter().any(|answer| answer.is_complete);

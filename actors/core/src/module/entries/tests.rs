@@ -176,3 +176,28 @@ fn the_digest_of_a_large_key_follows_its_changes() {
     }
     assert_eq!(read_often.digest(b"ann"), read_once.digest(b"ann"));
 }
+
+#[test]
+fn a_read_takes_the_reply_among_equal_digests() {
+    let read = CallHead::new(b"ann", ("show".to_owned(), "?".into()), Mode::Read, call(1), 0);
+    let read = EntriesCommand::<Plain<false>>::Call(Box::new(read));
+    let answer = |digest, reply: &str| {
+        EntriesReply::Answer(Answer { digest, ..Answer::new(Partition(0), Handled::Done(reply.into())) })
+    };
+    let handled = |replies: &[_]| match OfEntries::resolve(&read, replies).unwrap().reply {
+        EntriesReply::Answer(answer) => (answer.handled, OfEntries::needs_full_read(&read, replies)),
+        _ => panic!("a call gets an answer"),
+    };
+
+    assert_eq!(handled(&[answer(7, ""), answer(7, "hello")]), (Handled::Done("hello".into()), vec![]));
+    assert_eq!(handled(&[answer(8, ""), answer(7, "hello")]), (Handled::Differs, vec![]));
+    assert_eq!(handled(&[answer(7, ""), answer(7, "")]).1, [0]);
+}
+
+#[test]
+fn an_earlier_release_refuses_a_call_with_an_expected_digest() {
+    let mut head = CallHead::new(b"ann", Default::default(), Mode::First, call(1), 0);
+    head.expect_digest(0);
+    assert!(!Versions::<Plain<false>>::default().has(&head.needs));
+    assert_eq!((head.take_expected_digest(), head.take_expected_digest()), (Some(0), None));
+}

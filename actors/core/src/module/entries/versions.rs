@@ -13,7 +13,7 @@ use crate::module::item::{prefix_of, prefixed};
 use crate::module::store::InlineKey;
 use crate::wire::blob::Blob;
 use siphasher::sip::SipHasher13;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::ops::Bound;
 
@@ -100,6 +100,8 @@ pub struct Versions<M> {
     entries: BTreeMap<InlineKey, Version>,
     /// For the large keys that were read, so that the next read does not visit all their entries.
     summaries: BTreeMap<InlineKey, Summary>,
+    /// Keys that calls have found not to be small, so that the next call does not count their entries.
+    large_keys: BTreeSet<InlineKey>,
     /// The latest call to all replicas that has not named its entries, by the hash of its key. See [`Self::follows`].
     unnamed: BTreeMap<u8, CallId>,
     module: PhantomData<M>,
@@ -110,6 +112,7 @@ impl<M> Default for Versions<M> {
         Self {
             entries: BTreeMap::new(),
             summaries: BTreeMap::new(),
+            large_keys: BTreeSet::new(),
             unnamed: BTreeMap::new(),
             module: PhantomData,
         }
@@ -178,7 +181,8 @@ impl<M: EntryModule> Versions<M> {
 
     /// Whether it is cheap to compare all entries of a key. Removals that are remembered count as entries.
     pub fn is_small(&self, key: &[u8]) -> bool {
-        !self.has_more_than(key, knobs::bound("entries of a small key", SMALL_ENTRIES_MAX))
+        !self.large_keys.contains(key)
+            && !self.has_more_than(key, knobs::bound("entries of a small key", SMALL_ENTRIES_MAX))
     }
 
     /// Whether a key has more entries and removals than this.
@@ -281,6 +285,9 @@ impl<M: EntryModule> Versions<M> {
         };
         *place.or_insert(version) = version;
         self.sum_up(key, id, before, &version);
+        if before.is_none() && !self.large_keys.contains(&**key) && !self.is_small(key) {
+            self.large_keys.insert(InlineKey::from_slice(key));
+        }
         Some(change)
     }
 
@@ -314,6 +321,7 @@ impl<M: EntryModule> Versions<M> {
             self.entries.remove(&*stored);
             // The key may be small now.
             self.summaries.remove(removal.key());
+            self.large_keys.remove(removal.key());
         }
     }
 }

@@ -73,6 +73,9 @@ pub struct Contents {
     /// Whether requests need a login.
     #[serde(default)]
     pub is_secured: bool,
+    /// The modules that keep their data in the store. Earlier releases do not send this.
+    #[serde(default)]
+    pub durable: Vec<String>,
 }
 
 /// An entry that has not changed since it was restored.
@@ -204,6 +207,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     let certificate = state.security.certificates().and_then(|own| own.current());
     let view = core.ring.load();
     Ok(Contents {
+        durable: backup::durable_services(core).into_iter().map(str::to_owned).collect(),
         cluster: view.state().cluster().to_string(),
         partitions: view.size().count(),
         replicas: core.copies(),

@@ -99,11 +99,37 @@ impl Report {
         if unlisted > 0 {
             write_line(output, &format!("{unlisted} more errors are not listed; see --limit"))?;
         }
+        let unlisted = self.warning_count - self.warnings.iter().map(|warning| warning.count).sum::<u64>();
+        if unlisted > 0 {
+            write_line(output, &format!("{unlisted} more warnings are not listed"))?;
+        }
         write_line(output, &format!("checked: items {}", self.checked))?;
         match self.warning_count {
             _ if !self.safe => Ok(()),
             0 => write_line(output, "safe to deploy"),
             _ => write_line(output, "safe to deploy, if what the warnings say is intended"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_beyond_the_bounds_are_counted() {
+        let mut report = Report::new(2);
+        for number in 0..WARNINGS_MAX + 5 {
+            report.add("log", "ann", Flaw::Doubtful(format!("field {number}")));
+            report.add("log", "ann", Flaw::Unreadable(format!("entry {number}")));
+        }
+
+        let mut output = Vec::new();
+        assert!(report.conclude(false, false, &mut output).is_err());
+        let text = String::from_utf8(output).unwrap();
+        assert!(
+            text.contains("\n103 more errors are not listed; see --limit\n5 more warnings are not listed\n")
+        );
+        assert_eq!(text.lines().count(), WARNINGS_MAX + 2 + 3);
     }
 }
