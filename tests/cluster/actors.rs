@@ -13,7 +13,6 @@ use ringwork::modules::ActorFactory;
 use ringwork::prelude::*;
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::ring::KeyHash;
-use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::node::Node;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -167,7 +166,8 @@ fn the_minority_side_of_a_partition_refuses_to_ask_all() {
         let count = |sum: usize, keys: BTreeMap<String, u64>| sum + keys.len();
         assert_eq!(cluster.probe(1).ask_all(Ask::Keys, 0, count).await, Ok(2));
         let minority = cluster.probe(0);
-        assert_eq!(minority.ask_all(Ask::Keys, 0, count).await, Err(CallError::Refused(Refusal::Incomplete)));
+        let refusal = minority.ask_all(Ask::Keys, 0, count).await.unwrap_err();
+        assert!(refusal.to_string().contains("sees no majority"), "{refusal}");
         assert_eq!(minority.all().allow_degraded().ask(Ask::Keys, 0, count).await, Ok(1));
         network().mend_all();
     });

@@ -6,6 +6,7 @@
 
 mod actors;
 mod committed_reads;
+mod failing_vnodes;
 mod feeds;
 mod groups;
 mod harness;

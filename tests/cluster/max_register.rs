@@ -9,7 +9,8 @@ use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Tur
 use ringwork_core::wire::Wire;
 use ringwork_test_support::wait::wait_until;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{ThreadId, current};
 use std::time::Duration;
 
@@ -19,6 +20,23 @@ pub(crate) const BEFORE: u16 = 1;
 pub(crate) const NOW: u16 = 2;
 /// A release that has changed the encoding, but not its version.
 pub(crate) const UNVERSIONED: u16 = 3;
+/// A release whose `init` waits for [`MAY_OPEN`].
+pub(crate) const HANGING: u16 = 4;
+
+pub(crate) static MAY_OPEN: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// Makes merges and `RaiseTo` fail in the simulation of this thread.
+    pub(crate) static FAILS: Cell<bool> = const { Cell::new(false) };
+}
+
+fn fail_if_told() -> Result<(), StoreError> {
+    if FAILS.get() {
+        Err(StoreError::LaterRelease { what: "the test's row", version: 2, known: 1 })
+    } else {
+        Ok(())
+    }
+}
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Highest<const RELEASE: u16 = NOW> {
@@ -149,6 +167,7 @@ impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
     type Error = StoreError;
 
     fn init(_: Partition, _: &(), store: Keyspace) -> Result<Self, StoreError> {
+        wait_until("the test lets it open", || RELEASE != HANGING || MAY_OPEN.load(Ordering::SeqCst));
         Ok(Self { store, opened_on: current().id() })
     }
 
@@ -178,6 +197,7 @@ impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
                 Ok(Outcome::Reply(MaxRegisterReply::Dot(dot.actor.0, dot.counter)))
             }
             Ask::RaiseTo(name, goal) => {
+                fail_if_told()?;
                 let item = self.raise(&name)?;
                 if item.number < goal {
                     turn.later(Duration::from_millis(1), Ask::RaiseTo(name, goal));
@@ -232,6 +252,7 @@ impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
     }
 
     fn merge(&mut self, item: Highest<RELEASE>) -> Result<Merged, StoreError> {
+        fail_if_told()?;
         let before = number(self.store.get(item.name.as_bytes())?);
         if before >= item.number {
             return Ok(Merged::Unchanged);

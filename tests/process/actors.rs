@@ -5,7 +5,7 @@ use ringwork_sim::runs::scaled;
 use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, launches};
 use ringwork_test_support::load::SetOnDrop;
-use ringwork_test_support::node::{Launch, program};
+use ringwork_test_support::node::{Launch, RunningNode, program};
 use ringwork_test_support::steps::commit;
 use ringwork_test_support::wait::{PATIENCE, wait_until};
 use rustls::pki_types::pem::PemObject;
@@ -92,6 +92,22 @@ fn a_durable_chat_outlasts_all_nodes() {
         (0..3).for_each(|node| assert_eq!(cluster.node_mut(node).wait_until_answers("/health/ready"), None));
         cluster.wait_settled();
     });
+}
+
+#[test]
+fn a_nearly_full_disk_takes_a_message_that_only_removes() {
+    let directory = tempfile::tempdir().unwrap();
+    let launch = Launch::new(directory.path()).by(&example("two_modules")).set(&SETTINGS);
+    let node = launch.attempt().unwrap();
+    let add = |node: &RunningNode| node.ask("POST", "/lists/ann", "1").status;
+    assert_eq!(add(&node), 200);
+    node.stop();
+
+    let node = launch.set(&["store.free_bytes_min=16TiB"]).attempt().unwrap();
+    wait_until("it refuses additions", || add(&node) == 503);
+    let before = node.ask("GET", "/lists/ann", "").body;
+    assert_eq!(node.ask("DELETE", "/lists/ann", "").status, 200);
+    assert_ne!(node.ask("GET", "/lists/ann", "").body, before);
 }
 
 /// The idempotency keys under which each auction was reported.

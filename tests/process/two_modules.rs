@@ -125,7 +125,7 @@ impl ActorModule for Lists {
     const SERVICE: &str = "lists";
     const MESSAGES: &[Handles<Self>] = &[
         Handles::at_first::<Add>("add"),
-        Handles::at_first::<Clear>("clear"),
+        Handles::at_first::<Clear>("clear").only_removes(),
         Handles::read::<Show>("show"),
     ];
     const DURABLE: bool = true;

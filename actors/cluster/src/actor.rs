@@ -101,6 +101,7 @@ type Start<A> = fn(Call<&[u8]>, &mut A, &mut Context<A>) -> Result<Started<A>, S
 pub struct Handles<A: Actor<Context = Context<A>>> {
     name: &'static str,
     mode: Mode,
+    only_removes: bool,
     message: TypeId,
     /// See [`require_listed`].
     footprint: u128,
@@ -120,6 +121,7 @@ impl<A: Actor<Context = Context<A>>> Handles<A> {
         Self {
             name,
             mode: Mode::All,
+            only_removes: false,
             message: TypeId::of::<M>(),
             footprint: footprint::<M>(),
             start: starting::start::<A, M>,
@@ -143,6 +145,12 @@ impl<A: Actor<Context = Context<A>>> Handles<A> {
         M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
     {
         Self { mode: Mode::Read, ..Self::at_all::<M>(name) }
+    }
+
+    /// Declares that the message only removes entries, so that a node with a nearly full disk still takes it.
+    pub const fn only_removes(self) -> Self {
+        assert!(!matches!(self.mode, Mode::Read), "a read removes nothing");
+        Self { only_removes: true, ..self }
     }
 }
 
@@ -223,6 +231,10 @@ impl<A: ActorModule> EntryModule for Hosted<A> {
         let warn =
             |field| Flaw::Doubtful(format!("this program ignores the stored field {field:?}; {advice}"));
         read.err().map(Flaw::Unreadable).or_else(|| ignored.first().map(warn))
+    }
+
+    fn only_removes(name: &str) -> bool {
+        A::MESSAGES.iter().any(|handles| handles.name == name && handles.only_removes)
     }
 
     fn check_message(name: &str, body: &[u8]) -> Result<(), String> {

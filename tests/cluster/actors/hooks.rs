@@ -10,6 +10,7 @@ use actix::{
 use ringwork::modules::ActorFactory;
 use ringwork::prelude::*;
 use ringwork_core::cluster::metadata::features;
+use ringwork_runtime::cluster::administration::Change;
 use ringwork_runtime::node::Node;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -40,6 +41,7 @@ struct Recorder {
 #[rtype("()")]
 enum Write {
     Now,
+    Slowly,
     /// Waits for the event `go on`, and then changes more entries than a call may.
     TooMuchWhenTold,
 }
@@ -75,6 +77,12 @@ impl Handler<Call<Write>> for Recorder {
         if let Write::Now = call.message {
             self.entries.insert(call.key, [(0, 0), (u64::MAX, 0)].into());
             return Box::pin(fut::ready(()));
+        }
+
+        if let Write::Slowly = call.message {
+            return Box::pin(sleep(Duration::from_secs(30)).into_actor(self).map(|(), recorder, _| {
+                recorder.entries.entry(call.key).or_default().insert(1, 1);
+            }));
         }
 
         let journal = self.journal.clone();
@@ -224,5 +232,42 @@ fn a_rollback_after_the_handoff_costs_only_its_call() {
         }
         sleep(Duration::from_secs(1)).await;
         assert_eq!(pair.journal.count(MOVED), 6);
+    });
+}
+
+#[test]
+fn a_node_that_leaves_waits_for_its_handlers() {
+    simulate(async {
+        let mut pair = Pair::new(Quirk::None).await;
+        pair.hand_over_half().await;
+        let calls = Vec::from_iter((0..48).map(|number| {
+            let recorder = pair.recorder();
+            actix_rt::spawn(async move {
+                recorder.at(format!("k{number}")).within(Duration::from_secs(55)).send(Write::Slowly).await
+            })
+        }));
+        sleep(Duration::from_secs(1)).await;
+
+        let administration = pair.nodes[0].administration();
+        administration
+            .stage(Change::Leave { node: Some(pair.nodes[1].core().name.to_string()) })
+            .await
+            .unwrap();
+        administration.plan().await.unwrap();
+        administration.commit().await.unwrap();
+        for call in calls {
+            assert_eq!(call.await.unwrap(), Ok(()));
+        }
+        let members = || {
+            pair.nodes[0]
+                .core()
+                .ring
+                .load()
+                .state()
+                .members()
+                .filter(|(_, it)| it.status().is_waited_for())
+                .count()
+        };
+        eventually("it has left", async || members() == 1).await;
     });
 }

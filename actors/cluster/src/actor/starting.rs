@@ -61,7 +61,7 @@ fn encode<M: Message<Result: Serialize + DeserializeOwned>>(reply: M::Result) ->
         Ok(reply) => Handled::Done(reply.into()),
         Err(error) => {
             tracing::error!(%error, "the reply to {} cannot be sent", type_name::<M>());
-            Handled::Unknown
+            Handled::Wrong(format!("the reply to {} cannot be encoded: {error}", type_name::<M>()))
         }
     }
 }

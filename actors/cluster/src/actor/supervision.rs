@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -67,8 +67,6 @@ pub(super) struct Inbox<A: ActorModule> {
     pub(super) news_waiting: AtomicUsize,
     /// The keys that the actor has changed without a call.
     changed: Mutex<BTreeSet<String>>,
-    /// The vnode has let go of this actor, and may have another one.
-    pub(super) is_dismissed: AtomicBool,
     pub(super) run: Arc<ActorRun>,
     /// Each run has another one, because it may have lost counts of the one before.
     pub(super) replica_id: ReplicaId,
@@ -170,7 +168,7 @@ struct RunningActor<A: ActorModule> {
 
 impl<A: ActorModule> Drop for RunningActor<A> {
     fn drop(&mut self) {
-        self.inbox.is_dismissed.store(true, Ordering::Relaxed);
+        self.inbox.run.is_dismissed.store(true, Ordering::Relaxed);
         self.inbox.post(Work::End);
     }
 }
@@ -181,11 +179,11 @@ impl<A: ActorModule> Supervisor<A> {
         let start = || {
             let (work, queue) = unbounded_channel();
             let (_alive, dismissed) = oneshot::channel();
-            let (news_waiting, changed, is_dismissed, run) = Default::default();
+            let (news_waiting, changed, run) = Default::default();
             let place = self.place.clone();
             let replica_id =
                 CallId::of(place.service.node.stamp_above(HybridTime::default())).as_replica_id();
-            let inbox = Arc::new(Inbox { place, work, news_waiting, changed, is_dismissed, run, replica_id });
+            let inbox = Arc::new(Inbox { place, work, news_waiting, changed, run, replica_id });
             self.place.service.node.modules.actors.note_start(
                 A::SERVICE,
                 self.place.partition,
@@ -316,7 +314,7 @@ async fn live<A: ActorModule>(
     };
 
     let node = dispatcher.node();
-    let is_dismissed = inbox.is_dismissed.load(Ordering::Relaxed) || node.modules.actors.are_stopping();
+    let is_dismissed = inbox.run.is_dismissed.load(Ordering::Relaxed) || node.modules.actors.are_stopping();
     let end = match () {
         () if is_dismissed => End::Dismissed,
         () if dispatcher.has_open_calls() => End::InCall,

@@ -308,6 +308,7 @@ impl RingManager {
             || !self.node.strays.marked().is_empty()
             || self.node.generations.has_passed_on(&self.state)
             || !self.node.generations.with_inbound().is_empty()
+            || self.node.modules.actors.has_dismissed()
             || self.node.entity_hooks().is_some_and(|hooks| hooks.replicas.has_replicas());
         self.state.stay_if_needed(me);
         let must_stay = super::automation::delays_exit(&self.node, self.state.status(me));

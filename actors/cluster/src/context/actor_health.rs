@@ -28,6 +28,8 @@ pub(crate) struct ActorRun {
     /// When it had got its entries.
     pub(crate) begun_at: OnceLock<Moment>,
     pub(crate) node_stops: Notify,
+    /// The vnode has let go of this actor, and may have another one.
+    pub(crate) is_dismissed: AtomicBool,
 }
 
 /// How a run has ended.
@@ -141,6 +143,13 @@ impl ActorHealth {
         let all = locked(&self.0);
         let failure = all.get(module).and_then(|actors| actors.get(&partition)?.failure.as_ref());
         failure.is_some_and(|failure| failure.is_repeated)
+    }
+
+    /// Whether an actor that has lost its partition is still finishing its calls. It has a minute for that.
+    pub(crate) fn has_dismissed(&self) -> bool {
+        let all = locked(&self.0);
+        let mut runs = all.values().flat_map(BTreeMap::values).filter_map(|actor| actor.run.as_ref());
+        runs.any(|run| run.is_dismissed.load(Ordering::Relaxed))
     }
 
     /// Whether this node has had any actor.

@@ -227,6 +227,8 @@ struct State {
     paused: bool,
     running: BTreeMap<(Direction, SessionId), TransferLine>,
     waiting: Vec<WaitingLine>,
+    /// Describes a transfer that keeps failing.
+    failure: Option<String>,
     /// In order of their ends, the latest last.
     ended: VecDeque<EndedLine>,
     repairing: Vec<RepairLine>,
@@ -418,6 +420,14 @@ impl HandoffMonitor {
     /// Replaces the list of transfers that are due but do not run.
     pub fn set_waiting(&self, waiting: Vec<WaitingLine>) {
         self.state().waiting = waiting;
+    }
+
+    pub(crate) fn set_failure(&self, failure: Option<String>) {
+        self.state().failure = failure;
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.state().failure.clone()
     }
 
     fn now_ms(&self) -> u64 {

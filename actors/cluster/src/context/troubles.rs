@@ -68,7 +68,7 @@ pub enum Effect {
     CatchingUp,
     /// The node works, but not after the stop of one more.
     WithoutSpare,
-    /// Some keys are refused, whichever nodes run.
+    /// Some keys are refused or cannot move, whichever nodes run.
     KeysRefused,
     /// A part of the node does not work, and the cause may be elsewhere. Effects of later releases count as this.
     #[serde(other)]
@@ -233,6 +233,8 @@ pub fn of(node: &NodeCore) -> Vec<Trouble> {
         None => add(Part::Modules, Effect::KeysRefused, resting_vnodes(node)),
     }
     add(Part::Node, Effect::Impaired, lack_of_comparisons(node));
+    // The cause may be a module's error, so this must not stop the rollout of a correction.
+    add(Part::Node, Effect::KeysRefused, node.handoff.failure());
     add(Part::Network, Effect::Impaired, lack_of_connections(node));
     let is_full = node.store.space().is_some_and(|space| space.is_full());
     add(Part::Disk, Effect::Failing, is_full.then(|| "its disk takes no writes".to_owned()));

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+mod failures;
 mod forwarding;
 mod offers;
 mod repair;
@@ -159,6 +160,8 @@ pub struct HandoffManager {
     clearing: BTreeSet<Partition>,
     /// Why the last attempt of a transfer was refused or has failed, where only the receiver knows that.
     setbacks: BTreeMap<(Partition, NodeId), String>,
+    /// How many of these transfers have failed in a row with an error.
+    failures: BTreeMap<(Partition, NodeId), u32>,
     /// Offers that wait for the end of a transfer in the other direction.
     crossed: Vec<Offered>,
     /// The cluster state that the schedule was last told about.
@@ -190,6 +193,7 @@ impl HandoffManager {
             emptied: BTreeSet::new(),
             clearing: BTreeSet::new(),
             setbacks: BTreeMap::new(),
+            failures: BTreeMap::new(),
             crossed: Vec::new(),
             seen_state: None,
             up: BTreeSet::new(),
@@ -263,6 +267,7 @@ impl HandoffManager {
         self.show_waiting(&hints, &filled, &later, &state, &decisions.start);
         self.forward_hints(&view, &hints, ctx);
         self.setbacks.retain(|(partition, _), _| hints.contains(partition) || filled.contains(partition));
+        self.show_failures();
         self.up = up;
         let wake_at_ms = decisions.wake_at_ms;
         self.apply(decisions, &state, now_ms, ctx);
@@ -469,6 +474,7 @@ impl HandoffManager {
             }
             _ => self.setbacks.remove(&(out.partition, out.to)),
         };
+        self.count_failure(out.partition, out.to, outcome);
 
         if *outcome == Outcome::Completed {
             self.emptied.insert(out.partition);

@@ -453,6 +453,9 @@ fn check_and_advice(trouble: &Trouble) -> (&'static str, &'static str) {
         (Part::Entities, Effect::WithoutSpare) => (ENTITIES, ""),
         (_, Effect::CatchingUp | Effect::WithoutSpare) => (MEMBERS, ""),
         (Part::Node, Effect::NotServing) => (MEMBERS, "send no requests to it; its log has more"),
+        (Part::Node, Effect::KeysRefused) => {
+            (MEMBERS, "see 'ringwork handoff status', and the receiver's log")
+        }
         (Part::Node, _) => (MEMBERS, "see docs/settings.md, and its log"),
         (Part::Modules, _) => {
             (MEMBERS, "its log has the details; if a deploy has caused it, roll this node back")

@@ -53,6 +53,9 @@ use ringwork_store::changed_keys::StoredMarks;
 use ringwork_store::incarnation::Incarnation;
 pub(crate) use trees::{TreeTask, Trees};
 
+/// The pause before a scheduled command is run again whose turn has failed.
+const SCHEDULED_AGAIN_AFTER: Duration = Duration::from_secs(10);
+
 /// An opened vnode, ready to become an actor.
 pub struct Opened<V: Vnode> {
     /// The module's state machine.
@@ -205,7 +208,7 @@ impl<V: Vnode> RunningVnode<V> {
             (Some(waiting), message) => waiting.push_back(message),
             (None, HeldMessage::Request(posted)) => self.handle_request(posted.message),
             (None, HeldMessage::Continue(next)) => self.run(next.command, next.reply, next.sync, next.reads),
-            (None, HeldMessage::Own(command)) => self.run(command, ReplyTo::background(), false, None),
+            (None, HeldMessage::Own(command)) => self.run_scheduled(command),
             (None, HeldMessage::Finish(finish)) => self.finish(finish),
         }
     }
@@ -438,17 +441,34 @@ impl<V: Vnode> RunningVnode<V> {
         }
     }
 
+    /// Periodic work schedules its next run itself, so one failure would end it. Commands that keep failing must leave
+    /// room for others, though.
+    fn run_scheduled(&mut self, command: V::Command) {
+        match self.command_turn(command.clone()) {
+            Ok(ended) => self.conclude(ended, ReplyTo::background(), false, None),
+            Err(TurnFailure::Module(_)) if self.later_commands < LATER_COMMANDS_MAX / 2 => {
+                self.later_commands += 1;
+                self.unscheduled.push((SCHEDULED_AGAIN_AFTER, command));
+            }
+            Err(failure) => self.fail(failure, ReplyTo::background()),
+        }
+    }
+
     fn run(&mut self, command: V::Command, reply: ReplyTo<V>, sync: bool, reads: Option<Complete>) {
+        match self.command_turn(command) {
+            Ok(ended) => self.conclude(ended, reply, sync, reads),
+            Err(failure) => self.fail(failure, reply),
+        }
+    }
+
+    #[inline]
+    fn command_turn(&mut self, command: V::Command) -> Result<TurnOutput<Outcome<V>, V>, TurnFailure> {
         let measured = V::IS_HAND_WRITTEN.then(|| (name_of(&command), self.service.node.clock.moment()));
         let turn = self.turn(|vnode, turn| vnode.handle_command(command, turn));
         if let Some((name, begun)) = measured {
             count_command(&self.service.node, (V::SERVICE, name, &[]), begun, turn.is_ok());
         }
-
-        match turn {
-            Ok(ended) => self.conclude(ended, reply, sync, reads),
-            Err(failure) => self.fail(failure, reply),
-        }
+        turn
     }
 
     fn conclude(

@@ -1,9 +1,11 @@
 //! The vnode master of one service. It starts a vnode with its first request, restarts it from its store after a panic
 //! (the first time at once, then with growing pauses), and stops all vnodes cleanly. It publishes the routing table in
 //! which requests find the address of a vnode. Requests to a vnode that does not run wait in the master. While it is
-//! busy, the pages of listings pass through it to stay behind them. `handoff` has its tasks for transfers.
+//! busy, the pages of listings pass through it to stay behind them. `handoff` has its tasks for transfers, and
+//! `own_thread` keeps a module's `init` from blocking others.
 
 mod handoff;
+mod own_thread;
 
 use crate::context::node_core::NodeCore;
 use crate::context::troubles;
@@ -14,6 +16,7 @@ use crate::partition::vnode::link_feed::LinkFeeds;
 use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Route, Stop, Thaw, Trees, VnodeActor};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use arc_swap::ArcSwapOption;
+use own_thread::InitThreads;
 use ringwork_core::ids::{Partition, ReplicaId};
 use ringwork_core::limits::RING_SIZE_MAX;
 use ringwork_core::module::keyspace::Keyspace;
@@ -186,6 +189,7 @@ pub struct VnodeMaster<V: Vnode> {
     /// Callers that wait until a vnode runs.
     runners: BTreeMap<Partition, Vec<oneshot::Sender<bool>>>,
     stopping: bool,
+    init_threads: InitThreads,
 }
 
 impl<V: Vnode> VnodeMaster<V> {
@@ -204,6 +208,7 @@ impl<V: Vnode> VnodeMaster<V> {
             deaths,
             runners,
             stopping: false,
+            init_threads: InitThreads::default(),
         })
     }
 
@@ -278,11 +283,12 @@ impl<V: Vnode> VnodeMaster<V> {
         });
     }
 
-    /// Opens the vnode on the worker pool and starts its actor on its shard.
+    /// Opens the vnode on another thread and starts its actor on its shard.
     fn open(&self, partition: Partition, ctx: &mut Context<Self>) {
         let (service, Some(me)) = (self.service.clone(), self.me.clone()) else { return };
+        let init_threads = self.init_threads.clone();
         let work = async move {
-            if let Err(why) = open_and_start(service, partition, me.clone()).await {
+            if let Err(why) = open_and_start(service, partition, init_threads, me.clone()).await {
                 me.post_control(MasterMessage::StartFailed(partition, why));
             }
         };
@@ -480,6 +486,7 @@ fn restart_pause(deaths: u32) -> Duration {
 async fn open_and_start<V: Vnode>(
     service: Arc<ServiceCore<V>>,
     partition: Partition,
+    init_threads: InitThreads,
     master: Postbox<VnodeMaster<V>>,
 ) -> Result<(), String> {
     // Writes that an earlier run of this vnode has submitted must be in the store before it is read.
@@ -487,11 +494,13 @@ async fn open_and_start<V: Vnode>(
 
     let node = service.node.clone();
     let opener = service.clone();
-    let opened = node
-        .spawner
-        .on_pool_for(move || open::<V>(&opener, partition))
-        .await
-        .map_err(|_| "the worker pool is full, or opening the vnode panicked".to_owned())??;
+    let open = move || open::<V>(&opener, partition);
+    let opened = if V::IS_HAND_WRITTEN {
+        init_threads.run(&node, (V::SERVICE, partition), open).await??
+    } else {
+        let why = |_| "the worker pool is full, or opening the vnode panicked".to_owned();
+        node.spawner.on_pool_for(open).await.map_err(why)??
+    };
 
     let starter = move || {
         let to_master = master.clone();

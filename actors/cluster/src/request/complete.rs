@@ -75,7 +75,7 @@ pub(super) async fn wait_for_majority(node: &NodeCore, deadline: Moment) -> Resu
     let until = deadline.min(MEMBERS_HEARD_WITHIN.max(now) + WAIT_WHILE_DOWN);
     while !sees_majority() {
         if node.clock.moment() + PAUSE_MAX >= until {
-            return Err(Refusal::Incomplete);
+            return Err(Refusal::Unavailable("this node sees no majority of the members".to_owned()));
         }
         tokio::time::sleep(PAUSE_MAX).await;
     }

@@ -5,7 +5,7 @@
 
 mod majority;
 
-use super::complete::wait_after_pause;
+use super::complete::{wait_after_pause, wait_for_majority};
 use super::{CallError, Service};
 use crate::context::losses;
 use crate::partition::catching_up::CATCHING_UP;
@@ -95,6 +95,7 @@ impl<'a, V: Vnode> Covering<'a, V> {
         let node = &self.service.core().node;
         let deadline = node.clock.moment().saturating_add(self.within);
         wait_after_pause(node, deadline).await.map_err(CallError::Refused)?;
+        wait_for_majority(node, deadline).await.map_err(CallError::Refused)?;
 
         let left = deadline.saturating_sub(node.clock.moment());
         let mut listing = self.within(left).list().map_err(CallError::Refused)?;

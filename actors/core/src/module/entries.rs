@@ -66,6 +66,12 @@ pub trait EntryModule: Sized + Send + Sync + Unpin + 'static {
         None
     }
 
+    /// Whether the message with this name only removes entries.
+    #[doc(hidden)]
+    fn only_removes(_name: &str) -> bool {
+        false
+    }
+
     /// See [`Vnode::check_message`].
     #[doc(hidden)]
     fn check_message(_name: &str, _body: &[u8]) -> Result<(), String> {
@@ -409,6 +415,14 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
             // Of two claims at most one is confirmed.
             EntriesCommand::Job(_) => Some(command.clone()),
             _ => None,
+        }
+    }
+
+    fn only_deletes(command: &Self::Command) -> bool {
+        match command {
+            EntriesCommand::Call(call) => M::only_removes(&call.name),
+            EntriesCommand::Commit { items, .. } => items.iter().all(Item::is_deletion),
+            _ => false,
         }
     }
 

@@ -81,7 +81,7 @@ impl<A: ActorModule> Dispatcher<A> {
             awaited = awaited.with_guard(AfterCommit(self.inbox.clone(), afterwards));
         }
 
-        let is_forwarded = self.inbox.is_dismissed.load(Ordering::Relaxed);
+        let is_forwarded = self.inbox.run.is_dismissed.load(Ordering::Relaxed);
         awaited.finish(EntriesCommand::Commit { items, restore, mode, is_forwarded, answer });
     }
 

@@ -139,7 +139,7 @@ impl<A: ActorModule> Dispatcher<A> {
     /// A dismissed actor gets no entries any more, and only their keys fail: it still has to end in order.
     pub(super) fn restored(&self) {
         self.restoring.set(self.restoring.get() - 1);
-        let is_dismissed = self.inbox.is_dismissed.load(Ordering::Relaxed);
+        let is_dismissed = self.inbox.run.is_dismissed.load(Ordering::Relaxed);
         if self.restoring.get() == 0 && !self.undone.borrow().is_empty() && !is_dismissed {
             std::panic::resume_unwind(Box::new("the changes of a call could not be undone"));
         }

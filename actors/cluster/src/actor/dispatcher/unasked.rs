@@ -174,7 +174,7 @@ impl<A: ActorModule> Dispatcher<A> {
     }
 
     fn commit_part(&self, items: Vec<Stored<Hosted<A>>>) {
-        let is_forwarded = self.inbox.is_dismissed.load(Ordering::Relaxed);
+        let is_forwarded = self.inbox.run.is_dismissed.load(Ordering::Relaxed);
         self.inbox.place.unasked().finish(self.commit_of(items, Vec::new(), is_forwarded));
     }
 

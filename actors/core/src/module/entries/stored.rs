@@ -206,6 +206,10 @@ impl<M: EntryModule> Item for Stored<M> {
         }
     }
 
+    fn is_deletion(&self) -> bool {
+        self.entry().is_some_and(|entry| entry.value.is_none())
+    }
+
     fn recover(saved: Option<&Self>, current: Option<&Self>, goal: Goal) -> Verdict<Self> {
         if let Some(finding) = Job::finding(saved.and_then(Self::job), current.and_then(Self::job)) {
             return finding.with(None);
