@@ -9,6 +9,7 @@ use crate::request::{CallError, Service};
 use actix::{ActorContext, AsyncContext, Context};
 use futures_util::FutureExt;
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::membership::Status;
 use ringwork_core::ids::ReplicaId;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
@@ -331,6 +332,9 @@ async fn live<A: ActorModule>(
     node.modules.actors.note_end((A::SERVICE, inbox.place.partition), &inbox.run, end, node.clock.moment());
     if !is_dismissed {
         inbox.place.tell(EntriesCommand::Panicked(why));
+    } else if node.ring.load().state().status(node.id) == Some(Status::Leaving) {
+        // The ring manager may have been waiting for this actor.
+        node.note_complete();
     }
     let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, dispatcher))));
 
