@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows the standby, failover, failback and switchover of docs/archive.md word for word.
+"""Follows the standby, failover, failback and switchover of docs/standby.md word for word.
 
     tests/manual/failback.py PROGRAM
 
@@ -36,7 +36,7 @@ from nodes import (
     wait_until,
 )
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/archive.md").read_text()
+PAGE = (Path(__file__).resolve().parents[2] / "docs/standby.md").read_text()
 NETWORKS = {"east": "10.0.0.", "west": "10.1.0."}
 PATIENCE_SECONDS = 120
 REPEATED_CHECKS = r"bank (backup \S+ --verify|entities status|cluster plan)"
