@@ -268,6 +268,29 @@ fn nodes_are_refilled_one_after_the_other() {
     });
 }
 
+/// With one key, most partitions are passed on without a transfer.
+#[test]
+fn partitions_in_memory_that_move_while_a_node_is_down_can_be_read() {
+    for keys in [1, 60] {
+        on_nodes::<false>(3, async |cluster| {
+            for number in 0..keys {
+                cluster.first(&format!("k{number}"), set("x", number)).await.unwrap();
+            }
+            cluster.grow().await;
+            stop(cluster.nodes.remove(2)).await;
+
+            tokio::time::sleep(Duration::from_secs(30)).await;
+            let joined = cluster.nodes[2].core();
+            assert!(joined.ring.load().state().held_by(joined.id).count() >= 2, "partitions have moved");
+
+            for number in 0..60 {
+                let expected = if number < keys { map([("x", number)]) } else { map([]) };
+                assert_eq!(cluster.entries(0, &format!("k{number}")).await, expected);
+            }
+        });
+    }
+}
+
 #[test]
 fn a_call_that_is_awaited_during_a_handoff_is_kept() {
     on_threads::<false>(1, async |cluster| {

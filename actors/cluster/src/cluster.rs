@@ -15,6 +15,7 @@ pub mod joining;
 pub mod metadata_manager;
 pub(crate) mod plan_status;
 pub mod record_keeping;
+pub mod refill_notice;
 pub mod ring_manager;
 #[doc(hidden)]
 pub mod stabilizing;

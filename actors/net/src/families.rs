@@ -91,6 +91,11 @@ pub const PROBE: u16 = 28;
 #[doc(hidden)]
 pub const FULL_DISK: u16 = 29;
 
+/// Which modules in memory were complete in partitions that were passed on: `refill_notice`. Control connection, one
+/// way. Releases that do not know it drop it.
+#[doc(hidden)]
+pub const REFILLED: u16 = 30;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

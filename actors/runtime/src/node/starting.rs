@@ -74,13 +74,20 @@ impl NodeBuilder {
 
         let NewRun { last_run, is_torn, is_copy, may_be_old, is_damaged, earlier_release_ms, .. } = new_run;
 
+        let refills = Refills::of(&in_memory).with_interrupted(new_run.generations.with_inbound());
+        // A node that has always been alone lacks nothing, also after others have joined it.
+        if !state.was_ever_shared() && !is_copy && !may_be_old {
+            let held = state.held_set(directory.identity.node);
+            in_memory.iter().for_each(|service| refills.compared(service, &state, &held));
+        }
+
         let parts = CoreParts {
             metadata,
             outside,
             cluster_clock,
             spawner: spawner.clone(),
             takes_any_ring_size: self.takes_any_ring_size,
-            refills: Refills::of(&in_memory),
+            refills,
             setup,
         };
         let core = build_core(&options, &directory.identity, new_run, &state, parts);

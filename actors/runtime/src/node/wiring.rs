@@ -14,6 +14,7 @@ use ringwork_cluster::cluster::gossip_agent::{AgentMessage, GossipAgent};
 use ringwork_cluster::cluster::introduction;
 use ringwork_cluster::cluster::joining;
 use ringwork_cluster::cluster::metadata_manager::{MetadataGossip, MetadataManager};
+use ringwork_cluster::cluster::refill_notice;
 use ringwork_cluster::cluster::ring_manager::{OwnershipNotice, RingManager, RingMessage};
 use ringwork_cluster::context::full_disks;
 use ringwork_cluster::context::node_calls::Sent;
@@ -351,6 +352,7 @@ impl NetworkHandler for Wiring {
                 self.old_data.hear_forgotten(&self.node, from.node, &incoming.body)
             }
             (families::FULL_DISK, None) => full_disks::hear(&self.node, from.node, &incoming.body),
+            (families::REFILLED, None) => refill_notice::hear(&self.node, &incoming.body),
             (families::GOSSIP, None) => self.tell_agent(AgentMessage::Gossip(from.node, incoming.body)),
             (families::METADATA, None) => {
                 let parts = self.parts.load();

@@ -71,6 +71,7 @@ impl RingManager {
                 self.node.strays.mark(partition);
             }
             self.state = state;
+            self.node.refills.forget_all();
         }
 
         self.node.generations.fit(self.state.size().count());
@@ -143,6 +144,8 @@ impl RingManager {
         if self.node.old_data.set_back.swap(true, Ordering::SeqCst) {
             return;
         }
+
+        self.node.refills.forget_all();
 
         let what = if later.is_some() { "a later start" } else { "later writes" };
         tracing::warn!(

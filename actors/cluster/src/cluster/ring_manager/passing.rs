@@ -3,6 +3,7 @@
 //! holder. It decides the order of the steps. The cluster state decides which partition goes where.
 
 use super::{OwnershipNotice, RingManager, RingMessage};
+use crate::cluster::refill_notice::RefillNotice;
 use crate::context::node_core::{HandoffNotice, NodeCore};
 use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Ownership, StatePart};
@@ -166,10 +167,12 @@ impl RingManager {
         // The new owner and the caller are notified only after the new ownership is stored.
         let generation = self.availability.get(&new_owner).map_or(0, |(generation, _)| *generation);
         let node = self.node.clone();
+        let refilled = RefillNotice::new(&node, node.ring.load().state(), generation, &[(partition, passed)]);
         self.waiting.push(Box::new(move |kept| {
             if kept.is_err() {
                 return; // the node is stopping; the sender gets no reply, and drops nothing
             }
+            refilled.send(&node, new_owner);
             let complete = judged.still_has(partition, CompletenessEpoch::of(&node));
             if complete {
                 tell_new_owner(
@@ -209,6 +212,10 @@ impl RingManager {
             .into_iter()
             .map(|(new_owner, passed)| (new_owner, (generation_of(&new_owner), passed)))
             .collect();
+        let before = self.node.ring.load_full();
+        let refilled = Vec::from_iter(to.iter().map(|(new_owner, (generation, passed))| {
+            (*new_owner, RefillNotice::new(&self.node, before.state(), *generation, passed))
+        }));
         let services = self.services.clone();
         let node = self.node.clone();
         let me = self.me.clone();
@@ -224,6 +231,7 @@ impl RingManager {
                 me.post_control(RingMessage::Thawed);
             }
             if kept.is_ok() {
+                refilled.iter().for_each(|(new_owner, notice)| notice.send(&node, *new_owner));
                 let now = CompletenessEpoch::of(&node);
                 for (new_owner, (generation, mut passed)) in to {
                     passed.retain(|(partition, _)| judged.still_has(*partition, now));
