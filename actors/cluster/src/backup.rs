@@ -36,6 +36,8 @@ use std::time::Duration;
 const NAME: &str = "\0backup";
 /// The largest page that can be asked for. A single item may be larger.
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Marks the rows of a restore. Released nodes send no keys, and ignore them.
+const OF_A_BACKUP: &[u8] = b"b";
 const READ_WITHIN: Duration = Duration::from_secs(10);
 const MERGE_WITHIN: Duration = Duration::from_secs(40);
 /// The replicas that one restore writes to at a time.
@@ -54,7 +56,7 @@ enum Task {
         from: Blob,
         size: PageSize,
     },
-    /// Rows without keys.
+    /// Rows with the key [`OF_A_BACKUP`], or without keys if they are hints.
     Merge(Blob),
     /// Keep these items as a fallback does, and sync them.
     KeepHints(Blob),
@@ -144,7 +146,7 @@ pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> 
     node.modules.links.note_restore(service_name);
     // A raise of the number of copies waits until this is dropped.
     let copies = node.record().copies();
-    let by_replica = sort_by_replica(node, service, items, copies.written, |_| true).await?;
+    let by_replica = sort_by_replica(node, service, items, OF_A_BACKUP, copies.written, |_| true).await?;
     merge_rows(node, service_name, by_replica).await
 }
 
@@ -159,7 +161,7 @@ pub(crate) async fn deliver_elsewhere(
     let is_wanted =
         move |partition| view.state().holder(partition).is_some_and(|at| view.can_be_asked(&name, at));
 
-    let by_replica = sort_by_replica(node, service, items, node.copies(), is_wanted).await?;
+    let by_replica = sort_by_replica(node, service, items, &[], node.copies(), is_wanted).await?;
     merge_rows(node, service_name, by_replica).await
 }
 
@@ -168,6 +170,7 @@ async fn sort_by_replica(
     node: &NodeCore,
     service: Arc<dyn Reachable>,
     items: Vec<Bytes>,
+    row_key: &'static [u8],
     copies: usize,
     is_wanted: impl Fn(Partition) -> bool + Send + 'static,
 ) -> Result<BTreeMap<Partition, Vec<u8>>, BackupError> {
@@ -182,7 +185,7 @@ async fn sort_by_replica(
             replicas
                 .peek()
                 .ok_or_else(|| BackupError::Unavailable("no replica of an item can take it".to_owned()))?;
-            replicas.for_each(|replica| rows::put(by_replica.entry(replica).or_default(), &[], item));
+            replicas.for_each(|replica| rows::put(by_replica.entry(replica).or_default(), row_key, item));
         }
         Ok(by_replica)
     });
@@ -265,7 +268,14 @@ async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, Stri
         }
         Task::Merge(items) => {
             let ownership = node.ring.load().ownership(partition).ok_or("the ring has no such partition")?;
-            let items = rows::values(items.0).ok_or("the items cannot be read")?;
+            let is_restore = rows::take(&mut items.0.clone()).is_some_and(|(key, _)| key == OF_A_BACKUP);
+            let mut items = rows::values(items.0).ok_or("the items cannot be read")?;
+
+            if is_restore {
+                let replica = service.clone();
+                let prepare = move || replica.with_later_changes(partition, items);
+                items = node.spawner.on_pool_in_turn(prepare).await.map_err(|full| full.to_string())??;
+            }
             service.merge_items(partition, ownership, items).await.map(|_| Page::default())
         }
         Task::KeepHints(items) => {
@@ -334,6 +344,36 @@ fn fold<V: Vnode>(
 
     let is_whole = is_whole && snapshot.unreadable() == 0;
     is_whole.then(|| Page { rows: rows.into(), next }).ok_or_else(|| "an item is unreadable".to_owned())
+}
+
+/// Joins the items of a backup with the later changes of this replica that they would undo. It may read from the disk.
+pub(crate) fn with_later_changes<V: Vnode>(
+    node: &NodeCore,
+    partition: Partition,
+    mut items: Vec<Bytes>,
+) -> Result<Vec<Bytes>, String> {
+    if !V::Item::MAY_UNDO_LATER_CHANGES {
+        return Ok(items);
+    }
+    let decoded = decode_items::<V>(&items)?;
+
+    read_partition(node, V::SERVICE, partition, |snapshot| {
+        for (saved, encoded) in decoded.into_iter().zip(&mut items) {
+            let mut outliving = None;
+            let mut compare = |current: V::Item| {
+                outliving = current.outliving(&saved);
+                Flow::Break(())
+            };
+            V::fold(snapshot, &KeyRange::only(&saved.key()), &mut compare)
+                .map_err(|error| error.to_string())?;
+
+            if let Some(current) = outliving {
+                *encoded = encode_item(&saved.join(current)).ok_or("an item cannot be encoded")?;
+            }
+        }
+        Ok(())
+    })?;
+    Ok(items)
 }
 
 /// The partition in which the preference list of each item begins.

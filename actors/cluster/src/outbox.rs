@@ -110,6 +110,10 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
         backup::first_partitions::<V>(items, size)
     }
 
+    fn with_later_changes(&self, partition: Partition, items: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
+        backup::with_later_changes::<V>(&self.node, partition, items)
+    }
+
     fn merge_items(self: Arc<Self>, to: Partition, held: Ownership, items: Vec<Bytes>) -> Later<MergedItems> {
         Box::pin(items::merge(self, to, held, items))
     }

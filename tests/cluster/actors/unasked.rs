@@ -5,6 +5,7 @@ use crate::{eventually, stop};
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, MessageResult};
 use ringwork::modules::ActorFactory;
 use ringwork::prelude::*;
+use ringwork_cluster::backup::{self, PageSize};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::entries::{self, CallHead, EntriesCommand, Mode};
 use ringwork_core::routing::preflist::PreflistEntry;
@@ -485,5 +486,43 @@ fn what_an_actor_writes_in_stopped_follows_its_partition() {
         let moved = (0..24).filter(moved).count();
         assert!(moved > 0);
         eventually("the old actors have flushed", async || cluster.flushed(1).await == moved).await;
+    });
+}
+
+#[test]
+fn a_restored_removal_ends_only_the_changes_before_it() {
+    simulate(async {
+        let source = Cluster::<true>::of(1).await;
+        let mut target = Cluster::<true> { machines: vec![Machine::new(2)], ..Cluster::default() };
+        target.start_node(0).await;
+        settle(&target.nodes).await;
+        let shown = async |cluster: &Cluster<true>| cluster.table(0).at(KEY).send(Show).await.unwrap();
+
+        for id in 1..=3 {
+            source.set(0, id, 700).await;
+        }
+        target.set(0, 1, 10).await;
+        sleep(LONG).await;
+        source.tick(source.replicas()[0], Numbers::clear).await;
+        eventually("the entries are removed", async || shown(&source).await.is_empty()).await;
+        sleep(LONG).await;
+
+        // The third entry is in the backup again, as a value that follows its removal.
+        source.set(0, 3, 5).await;
+        target.set(0, 2, 20).await;
+        target.set(0, 3, 30).await;
+        sleep(LONG).await;
+
+        let partition = source.replicas()[0].1.partition;
+        let page = backup::read(source.nodes[0].core(), "table", partition, (&[], PageSize::AtMost(4096)));
+        let items = backup::rows::values(page.await.unwrap().rows.0).unwrap();
+        for _ in 0..2 {
+            backup::restore(target.nodes[0].core(), "table", items.clone()).await.unwrap();
+            assert_eq!(shown(&target).await, [(2, 20), (3, 30)].into());
+        }
+
+        for node in source.nodes.into_iter().chain(target.nodes) {
+            stop(node).await;
+        }
     });
 }

@@ -84,7 +84,12 @@ pub trait Reachable: Any + Send + Sync {
         held: Ownership,
         items: Vec<Bytes>,
     ) -> Later<Result<(), String>>;
-    /// The same as a fallback.
+    /// Prepares the items of a backup for a replica on this node, so that they undo no later change.
+    #[doc(hidden)]
+    fn with_later_changes(&self, _: Partition, items: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
+        Ok(items)
+    }
+    /// Merges encoded items as a fallback.
     fn merge_hints(self: Arc<Self>, _: Partition, _: Ownership, _: Vec<Bytes>) -> Later<Result<(), String>> {
         Box::pin(async { Err("this service keeps no hints".to_owned()) })
     }

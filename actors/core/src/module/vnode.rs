@@ -68,6 +68,17 @@ pub trait Item: Wire + Clone + PartialEq + Debug {
         recovery::recover(saved, current, goal)
     }
 
+    /// Whether an item of a backup can win the join with one that was changed later.
+    #[doc(hidden)]
+    const MAY_UNDO_LATER_CHANGES: bool = false;
+
+    /// The version of this current item that survives the join with `saved`, if it was changed later and would not.
+    #[doc(hidden)]
+    fn outliving(&self, saved: &Self) -> Option<Self> {
+        let _ = saved;
+        None
+    }
+
     /// The least state that contains both items. Must be commutative, associative and idempotent. Only called with an
     /// item that has the same key.
     fn join(self, other: Self) -> Self;

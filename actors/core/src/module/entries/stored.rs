@@ -226,6 +226,17 @@ impl<M: EntryModule> Item for Stored<M> {
         }
     }
 
+    const MAY_UNDO_LATER_CHANGES: bool = M::JOIN.is_some();
+
+    fn outliving(&self, saved: &Self) -> Option<Self> {
+        let (current, saved) = self.entry().zip(saved.entry())?;
+        let removal = saved.replaced;
+
+        // Between replicas a removal wins over changes that have not seen it. That of a backup ends only older ones.
+        let is_undone = current.replaced < removal && removal < current.changed?;
+        is_undone.then(|| Self::of_entry(Entry { replaced: removal, ..current.clone() }))
+    }
+
     fn join(self, other: Self) -> Self {
         let joined = match (self.0, other.0) {
             (Content::Entry(one), Content::Entry(other)) => Content::Entry(one.join::<M>(other)),
