@@ -17,12 +17,14 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 from nodes import (
     Failure,
+    Load,
     Node,
     Testbed,
     form,
@@ -156,21 +158,14 @@ class Bank:
         count = self.insist(f"/accounts/{client}/deposit", {"cents": 1})
         self.calls.append((begun, time.time(), client, count))
 
-    @contextlib.contextmanager
-    def load(self, clients: int) -> Iterator[None]:
+    def load(self, clients: int) -> Load[None]:
         def run(client: str) -> None:
             with contextlib.suppress(ConnectionError):
                 while not self.ended.wait(0.01):
                     self.step(client)
 
         self.ended, self.calls, self.longest = threading.Event(), [], 0
-        with ThreadPoolExecutor(clients) as pool:
-            running = pool.map(run, [f"client{next(NAMES)}" for _ in range(clients)])
-            try:
-                yield
-            finally:
-                self.ended.set()
-            list(running)
+        return Load([partial(run, f"client{next(NAMES)}") for _ in range(clients)], self.ended)
 
     def adds_up(self, found: States) -> bool:
         return bool(sum(found["accounts", str(number)]["cents"] for number in range(ACCOUNTS)) == ACCOUNTS * OPENING)

@@ -37,6 +37,7 @@ from nodes import (
     Testbed,
     form,
     kill_all,
+    repeating,
     require,
     settle,
     start_all,
@@ -180,22 +181,16 @@ class Data:
         """Reads the records that exist now, and fails if one read does."""
         records = list(zip(*([(kind, number) for number in self.acknowledged[kind]] for kind in KINDS), strict=False))
         failures: list[str] = []
-        counts, is_over = collections.Counter[str](), threading.Event()
+        counts = collections.Counter[str]()
+        turns = zip(itertools.cycle(nodes), itertools.cycle(records))
 
         def read() -> None:
-            for node, group in zip(itertools.cycle(nodes), itertools.cycle(records)):
-                if is_over.wait(0.05):
-                    return
+            for node, group in itertools.islice(turns, 1):
                 failures.extend(lack for record in group if (lack := self.lack(node, *record)))
                 counts["reads"] += len(group)
 
-        thread = threading.Thread(target=read)
-        thread.start()
-        try:
+        with repeating([read], 0.05):
             yield
-        finally:
-            is_over.set()
-            thread.join()
         print(f"  {counts['reads']} reads meanwhile, {len(failures)} failed", flush=True)
         require(not failures, "\n".join(failures[:5]))
 

@@ -1,19 +1,18 @@
 """The clients of disk.py. They use all modules, and know which values each read may return."""
 
 import collections
-import contextlib
 import itertools
 import json
 import random
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Literal
 
 from disk_cluster import clock
-from nodes import JSON, UNSENT, Answer, Failure, Node, once, wait_until
+from nodes import JSON, UNSENT, Answer, Failure, Load, Node, once, wait_until
 
 REQUESTS_PER_SECOND = 300
 # Without a confirmed commit, a search may show an earlier value until the replicas are compared.
@@ -284,21 +283,8 @@ class Clients:
                 keys.append(key)
             key.write(self.nodes)
 
-    @contextlib.contextmanager
-    def running(self, count: int) -> Iterator[None]:
-        with ThreadPoolExecutor(count) as pool:
-            futures = [pool.submit(self.run, count / REQUESTS_PER_SECOND) for _ in range(count)]
-            for future in futures:
-                future.add_done_callback(lambda _: self.ended.set())
-            try:
-                yield
-            finally:
-                self.ended.set()
-                errors = [error for future in futures if (error := future.exception())]
-                for error in errors:
-                    print(error if isinstance(error, Failure) else repr(error))
-        if errors:
-            raise Failure("a client got a wrong answer")
+    def running(self, count: int) -> Load[None]:
+        return Load([lambda: self.run(count / REQUESTS_PER_SECOND)] * count, self.ended)
 
     def verify(self, nodes: Sequence[Node]) -> None:
         each(lambda pair: pair[0].verify(pair[1]), itertools.product(self.keys, nodes))

@@ -19,13 +19,14 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 from network import Network, separated
 from nodes import (
     UNSENT,
     Failure,
+    Load,
     Node,
     Testbed,
     form,
@@ -169,16 +170,11 @@ def drill(cluster: Cluster, arguments: argparse.Namespace) -> None:
         cluster.insist(f"{name}/deposit", {"cents": OPENING_CENTS})
 
     clients = Clients(cluster)
-    with ThreadPoolExecutor(arguments.clients) as pool:
-        running = pool.map(clients.run, range(arguments.clients))
-        try:
-            time.sleep(5)
-            disturb(cluster, arguments.rounds)
-            if not arguments.bug:
-                operate(cluster)
-        finally:
-            clients.ended.set()
-        list(running)
+    with Load([partial(clients.run, number) for number in range(arguments.clients)], clients.ended):
+        time.sleep(5)
+        disturb(cluster, arguments.rounds)
+        if not arguments.bug:
+            operate(cluster)
 
     verdicts = clients.verdicts(arguments.checker)
     print(f"Porcupine: {verdicts} for {[len(history) for history in clients.histories.values()]} operations")

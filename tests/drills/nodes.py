@@ -7,6 +7,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import http.client
 import json
 import os
@@ -22,10 +23,11 @@ import tempfile
 import threading
 import time
 import urllib.parse
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Generic, Self, TypeVar
 
 # These are below the ports of outgoing connections, so they stay free while their node is down.
 PORTS = iter(random.sample(range(22_000, 28_000), 6000))
@@ -35,6 +37,7 @@ JSON = {"content-type": "application/json"}
 BENCH_USERS, BENCH_SECONDS = 20_000, 2
 
 Headers = Mapping[str, str] | None
+Result = TypeVar("Result")
 
 
 class Failure(Exception):
@@ -155,6 +158,59 @@ class Connection:
         if not answer.ok:
             raise Failure(f"{method} {self.url}{path}: {answer}")
         return answer
+
+
+class Load(Generic[Result]):
+    """Runs each client on a thread of its own during a `with` block. A drill supplies the clients and its checks.
+
+    A client has to return once `ended` is set. The failure of one ends all, and is raised at the end of the block.
+    """
+
+    def __init__(self, clients: Iterable[Callable[[], Result]], ended: threading.Event) -> None:
+        self.clients, self.ended = list(clients), ended
+        self.pool = ThreadPoolExecutor(len(self.clients))
+        self.runs: list[Future[Result]] = []
+
+    def __enter__(self) -> Self:
+        self.runs = [self.pool.submit(self.run, client) for client in self.clients]
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.ended.set()
+        self.pool.shutdown()
+        failures = [failure for run in self.runs if (failure := run.exception())]
+        for failure in failures:
+            print(f"a client has failed: {failure!r}", flush=True)
+        if failures and kind is None:
+            raise failures[0]
+
+    def run(self, client: Callable[[], Result]) -> Result:
+        try:
+            return client()
+        except BaseException:
+            self.ended.set()
+            raise
+
+    def go_on(self, seconds: float) -> None:
+        """Lets the clients work, and raises the failure of any of them."""
+        if self.ended.wait(seconds):
+            self.finish()
+
+    def finish(self) -> list[Result]:
+        """Ends the clients, and returns their results."""
+        self.ended.set()
+        return [run.result() for run in self.runs]
+
+
+def repeating(steps: Iterable[Callable[[], object]], pause: float, ended: threading.Event | None = None) -> Load[None]:
+    """A load whose clients each repeat one step, with a pause before it."""
+    is_over = ended or threading.Event()
+
+    def repeat(step: Callable[[], object]) -> None:
+        while not is_over.wait(pause):
+            step()
+
+    return Load([functools.partial(repeat, step) for step in steps], is_over)
 
 
 def interrupt(*_: object) -> None:

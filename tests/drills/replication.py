@@ -23,9 +23,8 @@ import subprocess
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from typing import Any
@@ -34,11 +33,13 @@ from network import ip
 from nodes import (
     JSON,
     Connection,
+    Load,
     Node,
     Testbed,
     create_certificates,
     form,
     once,
+    repeating,
     require,
     wait_until,
 )
@@ -193,25 +194,11 @@ def path_of(datatype: str, key: str) -> str:
     return f"/types/{datatype}/buckets/d/datatypes/{key}"
 
 
-@contextmanager
-def load(clients: list[Client], may_retry: bool) -> Iterator[None]:
-    goes_on = True
-
-    def run(client: Client) -> None:
+def load(clients: list[Client], may_retry: bool) -> Load[None]:
+    for client in clients:
         client.may_retry = may_retry
         client.connections.clear()
-        while goes_on:
-            client.step()
-            time.sleep(0.2)
-
-    with ThreadPoolExecutor(len(clients)) as pool:
-        running = [pool.submit(run, client) for client in clients]
-        try:
-            yield
-        finally:
-            goes_on = False
-        for each in running:
-            each.result()
+    return repeating([client.step for client in clients], 0.2)
 
 
 def check(site: Site, clients: list[Client]) -> list[str]:

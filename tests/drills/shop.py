@@ -9,11 +9,11 @@ import argparse
 import random
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 from entity import ANSWER_SECONDS, PATIENCE_SECONDS, Cluster, disturb, operate
-from nodes import Failure, Node, Testbed, form, once, require, wait_until
+from nodes import Failure, Load, Node, Testbed, form, once, require, wait_until
 
 STOCK = 1_000_000
 ENDS = ["open", "pay", "cancel"]
@@ -65,14 +65,10 @@ def drill(cluster: Cluster, users: list[str], rounds: int) -> None:
     shop = Shop(cluster)
     form(cluster.members)
     shop.insist("/stock/tea/add", {"count": STOCK})
-    with ThreadPoolExecutor(len(users)) as pool:
-        running = pool.map(shop.run, users)
-        try:
-            disturb(cluster, rounds)
-            operate(cluster)
-        finally:
-            shop.ended.set()
-        orders = {order: end for own in running for order, end in own.items()}
+    with Load([partial(shop.run, user) for user in users], shop.ended) as load:
+        disturb(cluster, rounds)
+        operate(cluster)
+    orders = {order: end for own in load.finish() for order, end in own.items()}
 
     require(shop.open_orders() == still_open(orders) != [], "the list of open orders is wrong")
     histories = [order for user in users for order in shop.listed("history", f"&equal={user}")]

@@ -20,11 +20,20 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Protocol
 
-from nodes import Answer, Node, Testbed, form, require, settle, wait_until
+from nodes import (
+    Answer,
+    Load,
+    Node,
+    Testbed,
+    form,
+    repeating,
+    require,
+    settle,
+    wait_until,
+)
 
 NODES = 4
 PATIENCE_SECONDS = 120
@@ -339,38 +348,10 @@ class Archive:
         wait_until("the archive has caught up", covers_now, PATIENCE_SECONDS, 0.5)
 
 
-class Load(contextlib.ExitStack):
-    """Runs each client on a thread of its own, until its `with` block ends."""
-
-    def __init__(self, clients: list[Client]) -> None:
-        super().__init__()
-        self.ended = threading.Event()
-        pool = self.enter_context(ThreadPoolExecutor(len(clients)))
-        self.callback(self.ended.set)
-        self.runs: list[Future[None]] = [pool.submit(self.run, client) for client in clients]
-
-    def run(self, client: Client) -> None:
-        try:
-            while not self.ended.wait(REST_SECONDS):
-                client.step()
-        finally:
-            self.ended.set()
-
-    def go_on(self, seconds: float) -> None:
-        """Lets the clients work, and raises the failure of any of them."""
-        if self.ended.wait(seconds):
-            self.finish()
-
-    def finish(self) -> None:
-        self.ended.set()
-        for run in self.runs:
-            run.result()
-
-
 class Upgrade:
     """What the operator does while the load runs."""
 
-    def __init__(self, nodes: list[Member], balancer: Balancer, load: Load, arguments: argparse.Namespace) -> None:
+    def __init__(self, nodes: list[Member], balancer: Balancer, load: Load[None], arguments: argparse.Namespace) -> None:
         self.nodes = nodes
         self.balancer = balancer
         self.load = load
@@ -482,7 +463,7 @@ def drill(testbed: Testbed, arguments: argparse.Namespace) -> None:
     archive = Archive(testbed, nodes)
     archive.start(arguments.old)
 
-    with Load(clients) as load:
+    with repeating([client.step for client in clients], REST_SECONDS) as load:
         Upgrade(nodes, balancer, load, arguments).run(outages)
 
         print("the archive's service gets the new release", flush=True)
