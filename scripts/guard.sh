@@ -1,19 +1,31 @@
 #!/usr/bin/env bash
-# Counts the instructions and allocations of the main paths (benches/counted) and compares them with those on record
-# (benches/instructions.toml): fails when a path grew by more than 15 %, says so when one fell by as much.
+# Counts the instructions and allocations of the main paths (benches/counted) and compares them with those on record:
+# fails when a path grew by more than 15 %, says so when one fell by as much.
 #
-#   scripts/guard.sh                   all paths
-#   scripts/guard.sh send get          some of them
-#   scripts/guard.sh --record          renews the record; say in the commit why it changed
+#   scripts/guard.sh                     all paths, in the gate's build (benches/instructions.toml)
+#   scripts/guard.sh send get            some of them
+#   scripts/guard.sh --record            renews the record; say in the commit why it changed
+#   scripts/guard.sh --release [...]     the same in the profile `release` (benches/instructions-release.toml)
 #
-# What is counted is the code that .ci/run compiles for the clients anyway; a release build would
-# cost minutes more. Without valgrind or strace it reports that it was skipped.
+# The gate counts code that it compiles anyway, which is good for noticing a change. Only the counts of the release
+# build say what users run. Without valgrind or strace it reports that it was skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 record=benches/instructions.toml
 grown_percent_max=15
 export CARGO_TERM_COLOR=never
+
+build=(--profile test --config .cargo/light.toml --workspace --features heavy-tests,entities)
+build_name=.cargo/light.toml
+if [ "${1:-}" = --release ]; then
+  shift
+  record=benches/instructions-release.toml
+  # valgrind finds the counted section by its symbol.
+  build=(--release --package ringwork --package ringwork-benches --features ringwork/entities
+    --config 'profile.release.package.ringwork-benches.strip="none"')
+  build_name='the profile release'
+fi
 
 renew=
 if [ "${1:-}" = --record ]; then renew=yes; shift; fi
@@ -28,8 +40,7 @@ if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
   skip "$record is of another kind of machine than $host."
 fi
 
-program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --features heavy-tests,entities \
-  --bench counted --message-format=json-render-diagnostics |
+program="$(cargo build "${build[@]}" --bench counted --message-format=json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\/counted-[^"]*\)".*/\1/p' | tail -n 1)"
 [ -x "$program" ] || { echo "cargo has not said where it put benches/counted" >&2; exit 1; }
 
@@ -76,8 +87,8 @@ xargs -P "$(nproc)" -L 1 bash -c 'count "$1" "$2"' _ <"$work/chosen"
 if [ -n "$renew" ]; then
   [ $# -eq 0 ] || { echo "--record renews all of them" >&2; exit 2; }
   {
-    echo "# Instructions and allocations of one operation of each path of benches/counted, with .cargo/optimized.toml."
-    echo "# Made by scripts/guard.sh --record; compared by scripts/guard.sh, which .ci/run calls."
+    echo "# Instructions and allocations of one operation of each path of benches/counted, with $build_name."
+    echo "# Made by scripts/guard.sh --record, and compared by that script."
     echo "toolchain = \"$toolchain\""
     echo "host = \"$host\""
     echo

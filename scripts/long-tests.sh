@@ -41,6 +41,7 @@ RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test-heavy --test long -- "$@"
 # These need release builds, and most judge speed, so the machine must be otherwise idle. They take some hours.
 if [ $# -eq 0 ]; then
   scripts/installed.sh
+  scripts/guard.sh --release
 
   release="${CARGO_TARGET_DIR:-target}/release"
   cargo build --release -p ringwork-entity-tests --bin ledger

@@ -4,13 +4,15 @@
 #
 #   scripts/test-all.sh             all tests
 #   scripts/test-all.sh --no-run    any options of `cargo test`
+#
+# The gate sets OPTIMIZED_BUILD to .cargo/light.toml.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
 # Every package that is not named here is light, so the tests of a new one cannot be forgotten.
 # The two macro crates would change the features of the light build.
 light=(--workspace)
-heavy=(--config .cargo/optimized.toml --features heavy-tests --package ringwork)
+heavy=(--config "${OPTIMIZED_BUILD:-.cargo/optimized.toml}" --features heavy-tests --package ringwork)
 for name in ring core store chat kv index benches entity-tests scale-tests derive entity-macro; do
   light+=(--exclude "ringwork-$name")
   heavy+=(--package "ringwork-$name")
