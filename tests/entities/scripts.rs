@@ -441,6 +441,27 @@ fn a_forgotten_call_does_not_run() {
 }
 
 #[test]
+fn timers_that_find_the_budget_used_up_fire_later() {
+    let has_no_budget_or_credit =
+        |_| ["seconds with a budget", "credit for jobs"].map(|it| knobs::bound(it, 4)) == [1; 2];
+    assert!((0..1000).inspect(|seed| knobs::shrink(Some(*seed))).any(has_no_budget_or_credit));
+
+    finds(Mutant::ForgetPausedJobs, 3, async |cluster| {
+        let [leader, ..] = voters(&cluster).await;
+        let keys = || (0..120).map(|number| (format!("k{number}"), 5000 + number % 2 * 2000));
+        let set_timers = cluster.at(leader, async move |client| {
+            try_join_all(keys().map(|(key, ms)| client.at(key).change(7, vec![Also::Timer(ms)]))).await
+        });
+        set_timers.await.unwrap().unwrap();
+
+        pause(15_000).await;
+        let shown = cluster
+            .at(leader, async move |client| try_join_all(keys().map(|(key, _)| client.at(key).show())).await);
+        assert!(shown.await.unwrap().unwrap().iter().all(|probe| probe.tokens == [7, 8]));
+    });
+}
+
+#[test]
 fn a_timer_runs_once() {
     finds(Mutant::RemoveTimerSeparately, 3, async |cluster| {
         let [leader, second, _] = voters(&cluster).await;

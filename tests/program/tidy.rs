@@ -1,6 +1,8 @@
 //! What of our style can be a test: how long files are, which words do not occur in core, that every file says
 //! what it is about, that links in the documents lead somewhere.
 
+mod structure;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -250,6 +252,9 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "mutant",
             "knobs",
             "advice",
+            "backoff",
+            "reason",
+            "server_events",
             "draw",
             "latency",
             "clock",
@@ -307,32 +312,10 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "store::item",
             "store::archive",
             "call",
-            "call::existing",
-            "call::protocol",
-            "call::encoding",
-            "call::growth",
-            "call::fields",
-            "call::topic",
-            "call::known_locations",
-            "call::caller",
-            "call::sharing",
-            "call::feed",
-            "call::presence",
-            "call::subscription",
-            "call::coverage",
-            "call::entity",
-            "call::state",
-            "call::collection",
-            "call::migration",
-            "call::inspect",
-            "call::inner_calls",
-            "call::trace",
-            "call::client",
-            "call::following",
-            "call::query",
-            "call::context",
-            "call::flow",
-            "call::method",
+            "call::wire",
+            "call::routing",
+            "call::subscriptions",
+            "call::api",
             "group",
             "group::notices",
             "group::node_state",

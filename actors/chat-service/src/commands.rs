@@ -13,7 +13,6 @@ use std::io::Write;
 use std::time::Duration;
 
 mod delete;
-mod events;
 mod open;
 mod screen;
 mod tail;

@@ -22,6 +22,7 @@ use ringwork_chat::{
 };
 use ringwork_cluster::request::{ReadFailure, ReadResult, Service, WriteResult};
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
@@ -187,7 +188,8 @@ async fn send_minted(
         let page = Box::pin(read_page(state, newest(user, None, 1), bounds)).await?.page;
         mark = mark.max(page.mark);
     }
-    let detail = "the user's log was repeatedly deleted up to a time in the future; nothing was written";
+    let detail =
+        format!("the user's log was repeatedly deleted up to a time in the future{}", Reason::NothingWritten);
     Err(Problem::conflict("deleted", detail))
 }
 

@@ -1,17 +1,14 @@
 //! The commands for operators. They use the routes of [`ringwork_server::operate`].
 
-pub mod backup;
 pub(crate) mod cancel;
 pub mod certificate;
 pub mod cluster;
 pub(crate) mod compact;
 pub(crate) mod doctor;
-pub mod entities;
 pub mod handoff;
 pub(crate) mod keep;
 pub(crate) mod loss;
 pub(crate) mod outbox;
-mod programs;
 pub(crate) mod quarantine;
 pub mod repair;
 pub(crate) mod replication;

@@ -4,9 +4,6 @@ use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::deploy;
 use crate::dev::{self, DevArguments};
 use crate::help::Renaming;
-use crate::operate::backup::{
-    self, BackupArguments, ExportArguments, ImportArguments, ModulesCommand, RestoreArguments,
-};
 use crate::operate::cancel::{self, CancelArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, CLUSTER_HELP, ClusterArguments, ClusterCommand};
@@ -24,6 +21,9 @@ use crate::operate::status::{self, StatusArguments, WaitCommand};
 use crate::operate::user::{self, UserArguments};
 use crate::start::{self, Program, SettingsArguments, StartArguments};
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Subcommand};
+use ringwork_backup::{
+    self as backup, BackupArguments, ExportArguments, ImportArguments, ModulesCommand, RestoreArguments,
+};
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, conclude, conclude_in_json};
 use ringwork_server::command::source::refuse_url;

@@ -3,8 +3,10 @@
 use crate::error::RemoteError;
 use crate::nodes::{self, DEFAULT_WITHIN, Miss, Remote};
 use reqwest::{Response, StatusCode, Url};
+use ringwork_core::internal::server_events::{Block, EventParser};
 use ringwork_entity::entities::Event;
 use ringwork_entity::generated::internal::event;
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,37 +17,14 @@ const BLOCK_BYTES_MAX: usize = 1024 * 1024;
 /// A node that ends each stream at once must not be asked in a busy loop.
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 
-/// One message of a stream.
-#[derive(Default)]
-struct Block {
-    kind: String,
-    id: Option<u64>,
-    data: Vec<String>,
-    /// A node says in a comment why it ends a stream.
-    comment: String,
-}
-
-impl Block {
-    fn parse(text: &str) -> Self {
-        let mut block = Self::default();
-        for (field, value) in text.lines().filter_map(|line| line.split_once(':')) {
-            let value = value.strip_prefix(' ').unwrap_or(value).to_owned();
-            match field {
-                "event" => block.kind = value,
-                "id" => block.id = value.parse().ok(),
-                "data" => block.data.push(value),
-                "" => block.comment = value,
-                _ => {}
-            }
-        }
-        block
-    }
+fn id_of(block: &Block) -> Option<u64> {
+    block.id.as_ref()?.parse().ok()
 }
 
 struct Stream {
     response: Response,
-    /// What has arrived of the next blocks.
-    unread: Vec<u8>,
+    parser: EventParser,
+    unread: VecDeque<Block>,
     /// It is kept here, because callers may drop the future that waits, as in a `select!`.
     heard_at: Instant,
 }
@@ -63,12 +42,18 @@ impl Stream {
 
         nodes::require_type(&response, "text/event-stream")?;
 
-        let mut stream = Self { response, unread: Vec::new(), heard_at: nodes::now() };
+        let mut stream = Self {
+            response,
+            parser: EventParser::new(BLOCK_BYTES_MAX),
+            unread: VecDeque::new(),
+            heard_at: nodes::now(),
+        };
         let mut why = "the stream has ended".to_owned();
         while let Some(block) = stream.next().await? {
-            match block {
-                Block { kind, id: Some(id), .. } if kind == "start" => return Ok((stream, id)),
-                Block { comment, .. } if !comment.is_empty() => why = comment,
+            match id_of(&block) {
+                Some(id) if block.kind == "start" => return Ok((stream, id)),
+                // A node says in a comment why it ends a stream.
+                _ if !block.comment.is_empty() => why = block.comment,
                 _ => {}
             }
         }
@@ -77,20 +62,16 @@ impl Stream {
 
     /// `None` at the end. Nothing is lost if the future is dropped.
     async fn next(&mut self) -> Result<Option<Block>, Miss> {
-        loop {
-            if let Some(end) = self.unread.windows(2).position(|pair| pair == b"\n\n") {
-                let block = Block::parse(&String::from_utf8_lossy(&self.unread[..end]));
-                self.unread.drain(..end + 2);
-                return Ok(Some(block));
-            }
-            if self.unread.len() > BLOCK_BYTES_MAX {
-                return Err(Miss::Refused(format!("an event has more than {BLOCK_BYTES_MAX} bytes")));
-            }
-
+        while self.unread.is_empty() {
             let Some(chunk) = self.response.chunk().await? else { return Ok(None) };
-            self.unread.extend_from_slice(&chunk);
             self.heard_at = nodes::now();
+
+            let mut blocks = Vec::new();
+            let oversized = |_| Miss::Refused(format!("an event has more than {BLOCK_BYTES_MAX} bytes"));
+            self.parser.feed(&chunk, &mut blocks).map_err(oversized)?;
+            self.unread.extend(blocks);
         }
+        Ok(self.unread.pop_front())
     }
 }
 
@@ -145,12 +126,12 @@ impl RemoteFollower {
             };
 
             match tokio::time::timeout_at(stream.heard_at + SILENT_FOR_MAX, stream.next()).await {
-                Ok(Ok(Some(Block { kind, id: Some(id), data, .. }))) => {
+                Ok(Ok(Some(block))) if let Some(id) = id_of(&block) => {
                     self.last_id = Some(id);
-                    if kind == "behind" {
+                    if block.kind == "behind" {
                         return Err(RemoteError::Behind { newest: id });
                     }
-                    return Ok(event(id, data.join("\n")));
+                    return Ok(event(id, block.data.unwrap_or_default()));
                 }
                 Ok(Ok(Some(_))) => {}
                 _ => self.stream = None,

@@ -5,6 +5,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, Response, Url};
+use ringwork_core::internal::backoff::{Backoff, jittered};
 use ringwork_net::certificates;
 use serde::Deserialize;
 use std::error::Error;
@@ -264,7 +265,7 @@ impl Remote {
         let nodes = self.urls.len();
         let first = self.preferred.load(Relaxed);
         let mut hedge_after = HEDGE_AFTER.min(within / 4);
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
 
         let mut running = FuturesUnordered::new();
         let mut misses = Misses::default();
@@ -290,8 +291,7 @@ impl Remote {
 
                     next_at = now();
                     if begun % nodes == 0 {
-                        next_at += jittered(pause);
-                        pause = PAUSE_MAX.min(2 * pause);
+                        next_at += jittered(backoff.next_pause(), getrandom::u64().unwrap_or(0));
                     }
                 }
                 () = sleep_until(next_at), if may_begin && has_room => {
@@ -352,9 +352,4 @@ impl Misses {
         let refusal = RemoteError::Refused(self.refusal.unwrap_or(self.last_cause));
         Failure { error: self.rejection.unwrap_or(refusal), may_have_run: self.may_have_run }
     }
-}
-
-/// Between half of a pause and all of it, so that clients do not all come back at once.
-fn jittered(pause: Duration) -> Duration {
-    pause / 2 + pause * (getrandom::u32().unwrap_or(0) % 512) / 1024
 }

@@ -36,7 +36,6 @@ use crate::context::losses;
 use crate::context::refusal::refusal_outside;
 use crate::partition::messages::{Lost, ReplyTo};
 use crate::partition::remote::Ask;
-use crate::partition::sealed_read::HINTS_MOVED;
 use crate::partition::service_core::ServiceCore;
 use crate::partition::watch::Watch;
 use local_read::LocalRead;
@@ -45,6 +44,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::copies::{Copies, Step};
 use ringwork_core::internal::losses::ranges_of;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::vnode::{Item, Merged, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -417,7 +417,8 @@ impl<V: Vnode> KeyRequest<'_, V> {
                         .map_or(answered, |refusal| Err(ReadFailure::Refused(refusal))));
                 }
             };
-            let has_moved = matches!(&refusal, Refusal::Unavailable(why) if why == HINTS_MOVED);
+            let has_moved =
+                matches!(&refusal, Refusal::Unavailable(why) if Reason::of(why) == Some(Reason::HintsMoved));
             match Box::pin(self.replaced(&rules, &preflist, deadline, gather.has_lost())).await {
                 Some(next) => preflist = next,
                 None if has_moved && moves < MOVES_FOLLOWED_MAX => moves += 1,

@@ -17,6 +17,10 @@ pub mod automation {
     pub use crate::cluster::membership::automation::*;
 }
 
+pub mod backoff {
+    pub use crate::backoff::*;
+}
+
 pub mod capacity {
     pub use crate::cluster::capacity::*;
     pub use crate::module::store::fullness::Fullness;
@@ -73,8 +77,16 @@ pub mod quarantine {
     pub use crate::module::quarantine::*;
 }
 
+pub mod reason {
+    pub use crate::reason::*;
+}
+
 pub mod scale {
     pub use crate::cluster::scale::*;
+}
+
+pub mod server_events {
+    pub use crate::server_events::*;
 }
 
 pub mod shares {

@@ -27,6 +27,7 @@
 extern crate self as ringwork_core;
 
 mod advice;
+mod backoff;
 pub mod clock;
 #[doc(hidden)]
 pub mod cluster;
@@ -52,11 +53,13 @@ pub mod module;
 #[doc(hidden)]
 pub mod mutant;
 pub mod prelude;
+mod reason;
 #[doc(hidden)]
 pub mod repair;
 #[doc(hidden)]
 pub mod replication;
 pub mod routing;
+mod server_events;
 pub mod wire;
 
 #[doc(hidden)]

@@ -1,17 +1,12 @@
 //! Why a call has no reply.
 
-use ringwork_core::internal::quarantine::QUARANTINED;
+use ringwork_core::internal::reason::{Reason, beyond_limit};
 use ringwork_core::module::store::StoreError;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::WireError;
 use ringwork_http::visitors::quota::Exceeded;
 use ringwork_server::modules::Problem;
 use serde::{Deserialize, Serialize};
-
-/// Earlier releases cannot read a new variant, so the text tells.
-const DIFFERING_RUN: &str = "the method has run again, and differently: ";
-const ARGUMENTS_OF: &str = "the arguments of ";
-const OF_THE_STORE: &str = "the store cannot be read: ";
 
 /// Why a call has no reply. Only after [`Self::Unknown`] may it have changed anything.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
@@ -21,7 +16,7 @@ pub enum EntityError {
     #[error("{0}")]
     Refused(String),
     /// The call may have taken effect, or may still do so.
-    #[error("no answer in time: the call may have taken effect")]
+    #[error("{}", Reason::NoAnswerInTime)]
     Unknown,
     /// The idempotency key was used for another call.
     #[error("this idempotency key was used for another call")]
@@ -61,43 +56,49 @@ impl EntityError {
 
     /// A method has run again, and has not made the same calls to other keys.
     pub(crate) fn differing_run(how: &str) -> Self {
-        Self::Failed(format!("{DIFFERING_RUN}{how}"))
+        Self::Failed(format!("{reason}{how}", reason = Reason::DifferingRun))
     }
 
     pub(crate) fn unreadable_arguments(method: &str, why: &dyn std::fmt::Display) -> Self {
-        Self::Wrong(format!("{ARGUMENTS_OF}{method} cannot be read: {why}"))
+        Self::Wrong(format!("{reason}{method} cannot be read: {why}", reason = Reason::ArgumentsUnreadable))
+    }
+
+    /// The reason that its text gives, if that fits the variant. The texts of other variants may be the author's.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        use Reason::*;
+        let (Self::Refused(why) | Self::Wrong(why) | Self::Failed(why)) = self else { return None };
+
+        Reason::of(why).filter(|reason| match self {
+            Self::Refused(_) => {
+                matches!(reason, Quarantined | OtherVersion | UnknownField | LaterState | BeingCreated)
+            }
+            Self::Wrong(_) => matches!(reason, ArgumentsUnreadable | Outgrown(_)),
+            _ => matches!(reason, DifferingRun | StoreUnreadable | StateUnreadable | MessageTooOld),
+        })
     }
 
     /// Whether the leader lacks a method, or cannot read arguments, that the caller's node has accepted.
     pub(crate) fn is_of_other_release(&self) -> bool {
-        match self {
-            Self::Wrong(why) => why.starts_with(ARGUMENTS_OF),
-            Self::Refused(why) => why.contains("does it run another version?"),
-            _ => false,
-        }
+        matches!(self.reason(), Some(Reason::ArgumentsUnreadable | Reason::OtherVersion))
     }
 
     /// Whether no attempt of the call can succeed any more.
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self, Self::Failed(why) if why.starts_with(DIFFERING_RUN))
+        self.reason() == Some(Reason::DifferingRun)
     }
 
     /// Whether the cause is the node, and not the call or its key.
     pub(crate) fn is_of_the_store(&self) -> bool {
-        matches!(self, Self::Failed(why) if why.starts_with(OF_THE_STORE))
+        self.reason() == Some(Reason::StoreUnreadable)
     }
 
     pub(crate) fn is_quarantined(&self) -> bool {
-        matches!(self, Self::Refused(why) if why.starts_with(QUARANTINED))
+        self.reason() == Some(Reason::Quarantined)
     }
 
     /// Checks a size or a count.
     pub(crate) fn limit(what: &str, found: usize, most: usize) -> Result<(), Self> {
-        if found <= most {
-            Ok(())
-        } else {
-            Err(Self::Wrong(format!("{found} {what}: up to {most} are allowed")))
-        }
+        if found <= most { Ok(()) } else { Err(Self::Wrong(beyond_limit(found, what, most))) }
     }
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn panic_text(panic: &dyn std::any::Any) -> &str {
 
 impl From<StoreError> for EntityError {
     fn from(error: StoreError) -> Self {
-        Self::Failed(format!("{OF_THE_STORE}{error}"))
+        Self::Failed(format!("{reason}{error}", reason = Reason::StoreUnreadable))
     }
 }
 
@@ -135,7 +136,7 @@ impl From<EntityError> for Problem {
             EntityError::Denied => Self::forbidden(error.to_string()),
             EntityError::NewKey => Exceeded::NewKeys.into(),
             EntityError::Wrong(why) => Self::bad_request("bad-call", why),
-            EntityError::Failed(why) => Self::failed(format!("{why}; nothing was written")),
+            EntityError::Failed(why) => Self::failed(format!("{why}{}", Reason::NothingWritten)),
             EntityError::Behind { newest } => {
                 Self::conflict("behind", error.to_string()).with("newest", newest)
             }

@@ -1,13 +1,13 @@
 //! Runs workflows in a unit test: the keys are in memory, steps have stubs, and the test moves the clock.
 
-use crate::call::context::{Context, KnownJobs, Schedule, SharedValues};
-use crate::call::encoding::encode;
-use crate::call::entity::{Entity, Value};
-use crate::call::existing::{ABSENT, IF_EXISTS};
-use crate::call::flow::Workflow;
-use crate::call::flow::execution::{Execution, Turn};
-use crate::call::flow::host::{AnyState, Attempt, Host, KeyState, Outbound};
-use crate::call::flow::journal::Journal;
+use crate::call::api::context::{Context, KnownJobs, Schedule, SharedValues};
+use crate::call::api::entity::{Entity, Value};
+use crate::call::api::flow::Workflow;
+use crate::call::api::flow::execution::{Execution, Turn};
+use crate::call::api::flow::host::{AnyState, Attempt, Host, KeyState, Outbound};
+use crate::call::api::flow::journal::Journal;
+use crate::call::wire::encoding::encode;
+use crate::call::wire::existing::{ABSENT, IF_EXISTS};
 use crate::error::EntityError;
 use crate::service::routes::Registered;
 use crate::store::runs::{Record, Run, name_of, workflow_of};

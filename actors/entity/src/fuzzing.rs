@@ -3,7 +3,7 @@
 // A violation is a panic here.
 #![allow(clippy::unwrap_used)]
 
-use crate::call::protocol::Frame;
+use crate::call::wire::protocol::Frame;
 use crate::raft::message::{Message, Record};
 use crate::raft::trial::Group;
 use crate::service::socket::message;

@@ -3,9 +3,9 @@
 //! The compiler prefers a type's own method to that of a trait. So [`Type`] tells a `Result` from other types, also
 //! under an alias, and a type with a schema from one without.
 
-pub use crate::call::context::Context;
-pub use crate::call::entity::{Entity, Message, State, Target, Value};
-pub use crate::call::method::{Handle, Method};
+pub use crate::call::api::context::Context;
+pub use crate::call::api::entity::{Entity, Message, State, Target, Value};
+pub use crate::call::api::method::{Handle, Method};
 pub use crate::service::routes::{MethodRoute, Registered as Hosted, Routed, describe};
 pub use ringwork_http::front::openapi::Described;
 pub use ringwork_server::declare;
@@ -19,18 +19,18 @@ pub use {serde, serde_json};
 
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 pub mod internal {
-    pub use crate::call::client::Entities;
-    pub use crate::call::collection::Collection;
-    pub use crate::call::collection::scope::Converting;
-    pub use crate::call::entity::{ElementConversion, Index};
-    pub use crate::call::entity::{OwnKey, RunCall};
-    pub use crate::call::fields::Fields;
-    pub use crate::call::flow::{Ending, Flow, Start, Workflow};
-    pub use crate::call::following::event;
-    pub use crate::call::method::apply;
-    pub use crate::call::method::{Allow, Guarding, TellPresence};
-    pub use crate::call::query::{IndexQuery, Indexed, query};
-    pub use crate::call::state::has_non_finite_number;
+    pub use crate::call::api::client::Entities;
+    pub use crate::call::api::collection::Collection;
+    pub use crate::call::api::collection::scope::Converting;
+    pub use crate::call::api::entity::{ElementConversion, Index};
+    pub use crate::call::api::entity::{OwnKey, RunCall};
+    pub use crate::call::api::flow::{Ending, Flow, Start, Workflow};
+    pub use crate::call::api::following::event;
+    pub use crate::call::api::method::apply;
+    pub use crate::call::api::method::{Allow, Guarding, TellPresence};
+    pub use crate::call::api::query::{IndexQuery, Indexed, query};
+    pub use crate::call::api::state::has_non_finite_number;
+    pub use crate::call::wire::fields::Fields;
     pub use crate::error::EntityError;
     pub use crate::service::catalog::OpenEntity;
     pub use crate::service::routes::Registered;

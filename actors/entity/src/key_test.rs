@@ -1,11 +1,11 @@
 //! Runs the methods of one key in a unit test as a node does: on stored bytes, with all limits, and with rollbacks.
 
-use crate::call::collection::scope::Access;
-use crate::call::context::{Context, KnownJobs};
-use crate::call::encoding;
-use crate::call::entity::{Message, Target};
-use crate::call::method::{Input, Kind, Method};
-use crate::call::migration::Stepped;
+use crate::call::api::collection::scope::Access;
+use crate::call::api::context::{Context, KnownJobs};
+use crate::call::api::entity::{Message, Target};
+use crate::call::api::method::{Input, Kind, Method};
+use crate::call::api::migration::Stepped;
+use crate::call::wire::encoding;
 use crate::error::EntityError;
 use crate::service::registration::kind_of;
 use crate::service::routes::Registered;

@@ -12,6 +12,10 @@
 //! | `group` | the groups of a node, the workers that run them, their creation, status and backups |
 //! | `service` | HTTP, the command line, registration |
 
+// The macros name this crate `ringwork`.
+#[cfg(test)]
+extern crate self as ringwork;
+
 mod call;
 mod error;
 mod flow_test;
@@ -39,15 +43,15 @@ pub use ringwork_node::{
 
 /// What a program with entities needs, in one import.
 pub mod entities {
-    pub use crate::call::client::{Entities, ExistingKey, Key, Request, join_all, try_join_all};
-    pub use crate::call::collection::{ElementMut, Log, Map, MapEntry};
-    pub use crate::call::context::Context;
-    pub use crate::call::entity::{Entity, OwnKey, Recipient, RunCall, TimerCall};
-    pub use crate::call::flow::{
+    pub use crate::call::api::client::{Entities, ExistingKey, Key, Request, join_all, try_join_all};
+    pub use crate::call::api::collection::{ElementMut, Log, Map, MapEntry};
+    pub use crate::call::api::context::Context;
+    pub use crate::call::api::entity::{Entity, OwnKey, Recipient, RunCall, TimerCall};
+    pub use crate::call::api::flow::{
         AwaitName, Cancelled, ExistingFlowKey, Flow, FlowCall, FlowKey, FlowStep, StepError,
     };
-    pub use crate::call::following::{Event, Follower, Watcher};
-    pub use crate::call::query::{IndexEntry, IndexPage, IndexQuery};
+    pub use crate::call::api::following::{Event, Follower, Watcher};
+    pub use crate::call::api::query::{IndexEntry, IndexPage, IndexQuery};
     pub use crate::error::EntityError;
     pub use crate::flow_test::FlowTest;
     pub use crate::key_test::{KeyTest, TestedKey};

@@ -74,6 +74,8 @@ pub enum Mutant {
     CountLaterEntriesAsSynced,
     /// A read passes the uncommitted writes of its own key.
     ReadPastOwnWrites,
+    /// Jobs that a used-up budget has left for the next round are not looked at again.
+    ForgetPausedJobs,
 }
 
 #[cfg(feature = "mutants")]

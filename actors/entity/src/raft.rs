@@ -188,7 +188,7 @@ impl Replica {
     fn restart(&mut self, log: noraft::Log) {
         let Record { id, term, voted_for, .. } = self.record;
         self.raft = noraft::Node::restart(id.into(), term.into(), voted_for.map(Into::into), log);
-        self.config = self.named(self.raft.config());
+        self.config = log::named(&self.nodes, self.raft.config());
         self.leading = None;
         self.election.forget_leader();
     }
@@ -202,13 +202,13 @@ impl Replica {
 
         // A replica is back when its node has run on another volume meanwhile. The probe shows if the message is old.
         if !matches!(body, Body::Gone) && self.gone.remove(&from) {
-            self.probe(from);
+            leading::probe(&mut self.leading, from);
         }
 
         match body {
             Body::Append(append) => self.follow(from, node, append, input),
             Body::Acknowledge(acknowledgement) => self.count(from, acknowledgement, input),
-            Body::Ping => self.probe(from),
+            Body::Ping => leading::probe(&mut self.leading, from),
             Body::AskPreVote { last } => self.consider(from, node, last, input),
             Body::PreVote => self.count_pre_vote(from, input),
             Body::AskVote { term, last } => self.vote(from, node, term, last, input),
@@ -221,9 +221,9 @@ impl Replica {
             Body::Campaign { term } if term == self.term() => self.campaign(input),
             Body::Campaign { .. } => {}
             Body::Invite => self.send(from, node, Body::Accept),
-            Body::Accept => self.note_accepted(from, node),
+            Body::Accept => members::note_accepted(&mut self.leading, from, node),
             Body::Gone => _ = self.gone.insert(from),
-            Body::Unfit(fitness) => self.note_unfit(from, fitness),
+            Body::Unfit(fitness) => leading::note_unfit(&mut self.leading, from, fitness),
         }
     }
 

@@ -5,10 +5,10 @@ mod backups;
 mod rehearsal;
 mod upgrade;
 
-use crate::call::client::{Entities, Key};
-use crate::call::entity::Entity;
-use crate::call::protocol::{ArchiveTask, Read};
-use crate::call::trace;
+use crate::call::api::client::{Entities, Key};
+use crate::call::api::entity::Entity;
+use crate::call::api::trace;
+use crate::call::wire::requests::{Close, ReadHistory, ReadKeys, ReadMembers, ReadRow};
 use crate::error::{EntityError, panic_text};
 use crate::group::consensus::Consensus;
 use crate::group::leader::INTERRUPTS;
@@ -123,14 +123,14 @@ impl<E: Entity> Client<E> {
         let (caller, address) = (&self.entities.caller, Address::new(E::NAME, key.as_bytes())?);
         let group = caller.layout().await?.group_of(&address);
         let history: ringwork_server::operate::runs::KeyHistory =
-            caller.read(group, Read::History(address)).await?;
+            caller.ask(group, ReadHistory { address }).await?;
         Ok(serde_json::json!(history))
     }
 
     /// Does what `entities close` does, or `entities open`.
     #[doc(hidden)]
     pub async fn set_closed(&self, is_closed: bool) -> Result<(), EntityError> {
-        backup::at_all(&self.entities.caller, ArchiveTask::Close(is_closed).into_task()).await.map(drop)
+        backup::at_all(&self.entities.caller, Close { is_closed }).await.map(drop)
     }
 
     /// The names of the leader of a key and of its other voters.
@@ -143,8 +143,8 @@ impl<E: Entity> Client<E> {
     #[doc(hidden)]
     pub async fn rows_of<O: Entity>(&self, key: &str) -> Result<usize, EntityError> {
         let (caller, address) = (&self.entities.caller, Address::new(O::NAME, key.as_bytes())?);
-        let read = Read::Keys { prefix: Blob::default(), from: Blob::default(), most: usize::MAX };
-        let rows: Vec<Blob> = caller.read(caller.layout().await?.group_of(&address), read).await?;
+        let read = ReadKeys { prefix: Blob::default(), from: Blob::default(), most: usize::MAX };
+        let rows: Vec<Blob> = caller.ask(caller.layout().await?.group_of(&address), read).await?;
         Ok(rows.iter().filter(|row| Address::of_row(row).as_ref() == Some(&address)).count())
     }
 
@@ -244,10 +244,10 @@ impl<E: Entity> Cluster<E> {
     }
 }
 
-async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<String>, EntityError> {
+async fn unrest(caller: Arc<crate::call::routing::caller::Caller>) -> Result<Option<String>, EntityError> {
     let local = Consensus::of(&caller.node).ok_or(EntityError::Unknown)?.local.clone();
     // A single node creates its groups at the first request.
-    caller.run(0, crate::call::protocol::Task::Read(Read::Members), crate::call::caller::WITHIN).await?;
+    caller.ask(0, ReadMembers {}).await?;
     if let Some(group) = status::groups(&local).await.into_iter().find(|group| group.state != "ok") {
         return Ok(serde_json::to_string(&group).ok());
     }
@@ -262,8 +262,8 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
 
     // A message can cause another one in a group that has been looked at.
     for group in layout.groups().chain(layout.groups()) {
-        let read = Read::Keys { prefix: vec![rows::JOB].into(), from: Blob::default(), most: usize::MAX };
-        for row in caller.read::<Vec<Blob>>(group, read).await? {
+        let read = ReadKeys { prefix: vec![rows::JOB].into(), from: Blob::default(), most: usize::MAX };
+        for row in caller.ask(group, read).await? {
             if let Some(address) =
                 Address::of_row(&row).filter(|address| !row.starts_with(&address.timer("")))
                 && !is_waiting_run(&caller, group, row.clone()).await?
@@ -281,11 +281,11 @@ async fn unrest(caller: Arc<crate::call::caller::Caller>) -> Result<Option<Strin
 
 /// Such a run is like a timer.
 async fn is_waiting_run(
-    caller: &Arc<crate::call::caller::Caller>,
+    caller: &Arc<crate::call::routing::caller::Caller>,
     group: u16,
     row: Blob,
 ) -> Result<bool, EntityError> {
-    let Some(value) = caller.read::<Option<Blob>>(group, Read::Row(row)).await? else { return Ok(false) };
+    let Some(value) = caller.ask(group, ReadRow { row }).await? else { return Ok(false) };
     let job = StoredJob::parse(&value)?.job;
     Ok(job.attempts() > 0
         && job.error().is_none()

@@ -18,6 +18,7 @@ use super::socket::Socket;
 use super::tunnel::{self, RELAYS_TRIED_MAX, Relay};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use bytes::BytesMut;
+use ringwork_core::internal::backoff::{Backoff, jittered};
 use ringwork_core::internal::features::{HELLO_IS_REVERSED, HELLO_TRIES_LARGE};
 use ringwork_core::internal::scale::FAN_OUT_MAX;
 use ringwork_core::mutant::{Mutant, planted};
@@ -252,7 +253,7 @@ impl Peer {
         ctx.run_later(pause, move |peer, ctx| {
             if peer.line(channel).up == tunnel {
                 peer.renew(channel, None);
-                peer.fail_back_after(FAILBACK_MAX.min(2 * pause), channel, ctx);
+                peer.fail_back_after(Backoff::new(pause, FAILBACK_MAX).after(1), channel, ctx);
             }
         });
     }
@@ -608,9 +609,7 @@ impl Peer {
 /// randomly by up to a half, so that nodes which lost their connections at the same time do not all connect again at
 /// the same time.
 fn redial_pause(least: Duration, most: Duration, failed: u32, random: u64) -> Duration {
-    let whole = least.saturating_mul(1 << failed.min(16)).min(most);
-    let half = whole / 2;
-    half + half.mul_f64(random as f64 / u64::MAX as f64)
+    jittered(Backoff::new(least, most).after(failed), random)
 }
 
 impl Actor for Peer {

@@ -132,7 +132,7 @@ impl Replication {
         self.replace(name, before, link.clone(), accepts_old_data).await?;
 
         for (module, prepared) in prepared {
-            let limits = self.differing_limits(module, &prepared.limits);
+            let limits = crate::limits::differing_limits(self, module, &prepared.limits);
             self.progress.of(link.modules[module].feed, |its| its.limits = limits);
         }
         if existed && replaces_definitions {
@@ -243,7 +243,7 @@ impl Replication {
             let pair = Pair(target, facts.name);
             let greeting = peer.ask(facts, Operation::Identify, &[]).await?;
             let limits = if peer.has_checks.get() { from_json(&greeting)? } else { Vec::new() };
-            self.check_limits_of_new_link(pair, &limits, consent.accepts_old_data)?;
+            crate::limits::check_limits_of_new_link(self, pair, &limits, consent.accepts_old_data)?;
             let behind_since_ms = if consent.accepts_old_data {
                 None
             } else {
@@ -472,7 +472,7 @@ impl Replication {
     pub async fn take_jobs(&self, is_forced: bool) -> Outcome<()> {
         let cluster = self.cluster();
         let writes = OwnWrites { since_ms: self.node.clock.wall_ms(), is_taken_over: true };
-        let sources = self.sources_without_link_back(&self.node.link_directory());
+        let sources = crate::sources::sources_without_link_back(self, &self.node.link_directory());
         let taken = self.change_with_notes(move |directory, notes| {
             sources.into_iter().try_for_each(|source| notes.note_own_writes(source, writes))?;
             for (module, owner) in &mut directory.duties {

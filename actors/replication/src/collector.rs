@@ -64,7 +64,7 @@ impl Replication {
         }
 
         if awaited.partitions_left == 0 {
-            self.tell_target(name, &link).await;
+            crate::contact::tell_target(self, name, &link).await;
             awaited.warnings = self.warnings(name, &link);
         }
         Ok(awaited)
@@ -115,7 +115,7 @@ impl Replication {
             }
 
             self.collect().await;
-            if let Err(error) = self.store_progress().await {
+            if let Err(error) = store_progress(&self).await {
                 tracing::warn!(%error, "cannot store the progress of links");
             }
 
@@ -123,81 +123,91 @@ impl Replication {
             waits.retain(|(module, owner), _| owners.get(module) == Some(owner));
             for (module, owner) in owners {
                 let wait = waits.entry((module.clone(), owner)).or_default();
-                if let Err(error) = self.hand_over(module, owner, wait).await {
+                if let Err(error) = hand_over(&self, module, owner, wait).await {
                     tracing::warn!(%error, "cannot hand jobs over to another cluster yet");
                 }
             }
         }
     }
+}
 
-    async fn store_progress(&self) -> Outcome<()> {
-        let directory = self.node.link_directory();
-        let mut times = Vec::new();
-        let mut targets = BTreeSet::new();
-        let mut is_due = false;
-        for link in directory.links.values() {
-            for (module, linked) in &link.modules {
-                let kept_ms = self.service(module).ok().and_then(|service| service.facts().deletions_kept_ms);
-                let (through_ms, is_verified) = self
-                    .progress
-                    .of(linked.feed, |its| (its.through_ms.min(its.stored_at_target_ms), its.is_verified));
-                let through_ms = through_ms.min(self.node.clock.wall_ms());
-
-                is_due |=
-                    through_ms.saturating_sub(directory.through_ms(*linked)) >= stored_every_ms(kept_ms);
-                times.push((linked.feed, through_ms));
-                targets.extend(link.target.filter(|_| is_verified && self.sees_majority()));
-            }
+async fn pass_jobs(
+    replication: &Replication,
+    module: String,
+    owner: JobOwner,
+    holder: ClusterId,
+) -> Outcome<()> {
+    let passed = replication.change(move |directory| {
+        // An operator may have cancelled the move.
+        if directory.duties.get(&module) == Some(&owner) {
+            directory.join_duty(&module, owner.passed_to(holder));
         }
-        if !is_due {
-            return Ok(());
-        }
+        Ok(())
+    });
+    passed.await
+}
 
-        let now_ms = self.node.clock.wall_ms();
-        let stored = self.change_with_notes(move |directory, notes| {
-            for (feed, through_ms) in times {
-                let stored_ms = directory.confirmed_ms.entry(feed).or_default();
-                *stored_ms = through_ms.max(*stored_ms);
-            }
-            targets.into_iter().try_for_each(|target| notes.raise_mark(target, now_ms))
-        });
-        stored.await
+/// Takes the next step if another cluster has asked for jobs. `wait` is set once no member runs any.
+async fn hand_over(
+    replication: &Replication,
+    module: String,
+    owner: JobOwner,
+    wait: &mut Option<u64>,
+) -> Outcome<()> {
+    let Some(successor) = owner.successor().filter(|_| owner.holder() == replication.cluster()) else {
+        return Ok(());
+    };
+    let linked = replication.node.link_directory().link_to(successor, &module).map(|(_, linked)| linked);
+    let Some(linked) = linked else {
+        // The results of jobs cannot get there, so the move would never end.
+        return pass_jobs(replication, module, owner, owner.holder()).await;
+    };
+
+    let id = match *wait {
+        Some(id) => id,
+        None => {
+            replication.check_all_obey(&module, Some(owner)).await.map_err(refused)?;
+            *wait.insert(replication.random_id()?)
+        }
+    };
+    let mut awaited = Awaited { id, ..Awaited::default() };
+    replication.poll_module(Goal::Sent, &module, linked.feed, &mut awaited).await;
+    if awaited.partitions_left > 0 {
+        return Ok(());
+    }
+    pass_jobs(replication, module, owner, successor).await
+}
+
+async fn store_progress(replication: &Replication) -> Outcome<()> {
+    let directory = replication.node.link_directory();
+    let mut times = Vec::new();
+    let mut targets = BTreeSet::new();
+    let mut is_due = false;
+    for link in directory.links.values() {
+        for (module, linked) in &link.modules {
+            let kept_ms =
+                replication.service(module).ok().and_then(|service| service.facts().deletions_kept_ms);
+            let (through_ms, is_verified) = replication
+                .progress
+                .of(linked.feed, |its| (its.through_ms.min(its.stored_at_target_ms), its.is_verified));
+            let through_ms = through_ms.min(replication.node.clock.wall_ms());
+
+            is_due |= through_ms.saturating_sub(directory.through_ms(*linked)) >= stored_every_ms(kept_ms);
+            times.push((linked.feed, through_ms));
+            targets.extend(link.target.filter(|_| is_verified && replication.sees_majority()));
+        }
+    }
+    if !is_due {
+        return Ok(());
     }
 
-    /// Takes the next step if another cluster has asked for jobs. `wait` is set once no member runs any.
-    async fn hand_over(&self, module: String, owner: JobOwner, wait: &mut Option<u64>) -> Outcome<()> {
-        let Some(successor) = owner.successor().filter(|_| owner.holder() == self.cluster()) else {
-            return Ok(());
-        };
-        let linked = self.node.link_directory().link_to(successor, &module).map(|(_, linked)| linked);
-        let Some(linked) = linked else {
-            // The results of jobs cannot get there, so the move would never end.
-            return self.pass_jobs(module, owner, owner.holder()).await;
-        };
-
-        let id = match *wait {
-            Some(id) => id,
-            None => {
-                self.check_all_obey(&module, Some(owner)).await.map_err(refused)?;
-                *wait.insert(self.random_id()?)
-            }
-        };
-        let mut awaited = Awaited { id, ..Awaited::default() };
-        self.poll_module(Goal::Sent, &module, linked.feed, &mut awaited).await;
-        if awaited.partitions_left > 0 {
-            return Ok(());
+    let now_ms = replication.node.clock.wall_ms();
+    let stored = replication.change_with_notes(move |directory, notes| {
+        for (feed, through_ms) in times {
+            let stored_ms = directory.confirmed_ms.entry(feed).or_default();
+            *stored_ms = through_ms.max(*stored_ms);
         }
-        self.pass_jobs(module, owner, successor).await
-    }
-
-    async fn pass_jobs(&self, module: String, owner: JobOwner, holder: ClusterId) -> Outcome<()> {
-        let passed = self.change(move |directory| {
-            // An operator may have cancelled the move.
-            if directory.duties.get(&module) == Some(&owner) {
-                directory.join_duty(&module, owner.passed_to(holder));
-            }
-            Ok(())
-        });
-        passed.await
-    }
+        targets.into_iter().try_for_each(|target| notes.raise_mark(target, now_ms))
+    });
+    stored.await
 }

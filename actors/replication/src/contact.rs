@@ -235,7 +235,7 @@ impl Sender {
                 .copied()
                 .filter(|_| is_asked),
             recoveries: if has_recoveries { BTreeMap::new() } else { shared.recoveries.clone() },
-            ..replication.check_for(&self.link_name, pair, self.linked)
+            ..check_for(replication, &self.link_name, pair, self.linked)
         };
         let checked: Checked =
             from_json(&self.peer.ask(self.facts, Operation::Check, &json_row(&check)?).await?)?;
@@ -262,13 +262,13 @@ impl Sender {
                 record.add(new);
             }
         })?;
-        let mut limits = replication.differing_limits(pair.1, &checked.limits);
+        let mut limits = crate::limits::differing_limits(replication, pair.1, &checked.limits);
         limits.extend(checked.stricter_limits.iter().map(Limit::loss_at_target));
         self.progress(|feed| (feed.stored_at_target_ms, feed.limits) = (received.through_ms, limits));
 
-        replication.note_writes_at_target(pair, checked.own_writes).await?;
-        replication.remember_limits(pair, &checked.limits).await?;
-        replication.check_limits(pair, &checked.limits)?;
+        note_writes_at_target(replication, pair, checked.own_writes).await?;
+        crate::limits::remember_limits(replication, pair, &checked.limits).await?;
+        crate::limits::check_limits(replication, pair, &checked.limits)?;
         self.compare_definitions((shared.definitions, checked.definitions)).await?;
         Ok(checked.is_certain)
     }
@@ -302,80 +302,81 @@ impl Sender {
     }
 }
 
-impl Replication {
-    async fn note_writes_at_target(&self, target: Pair, writes: Option<OwnWrites>) -> Result<(), String> {
-        if writes == notes::writes_at_target(&self.node.metadata.current(), target) {
-            return Ok(());
+/// Tells the target at once what an operator has waited for. The source may be switched off next.
+pub(super) async fn tell_target(replication: &Replication, name: &str, link: &Link) {
+    let Some((this, target)) = replication.this.upgrade().zip(link.target) else { return };
+    let peer = Peer::new(&this, link.clone());
+    let tell = async |facts: ModuleFacts, linked| {
+        peer.ask_any(facts, Operation::Merge, &[]).await?;
+        if peer.has_checks.get() {
+            let check = check_for(replication, name, Pair(target, facts.name), linked);
+            let checked: Checked = from_json(&peer.ask(facts, Operation::Check, &json_row(&check)?).await?)?;
+            note_writes_at_target(replication, Pair(target, facts.name), checked.own_writes).await?;
         }
-        let noted = self.change_with_notes(move |_, notes| notes.set_writes_at_target(target, writes));
-        noted.await.map_err(|refusal| refusal.detail)
+        Ok::<_, String>(())
+    };
+
+    let told = async {
+        replication.collect().await;
+        let is_verified =
+            link.modules.values().any(|linked| replication.progress.of(linked.feed, |its| its.is_verified));
+        if is_verified && replication.sees_majority() {
+            let _ = replication.raise_mark(name, target, 0).await;
+        }
+        let modules = link
+            .modules
+            .iter()
+            .filter_map(|(module, linked)| Some((replication.service(module).ok()?, *linked)));
+        join_all(modules.map(|(service, linked)| tell(service.facts(), linked))).await
+    };
+    // If this fails, the senders tell it within seconds.
+    let _ = tokio::time::timeout(TOLD_WITHIN, Box::pin(told)).await;
+}
+
+/// A check that only tells the target what this node knows.
+fn check_for(replication: &Replication, link: &str, target: Pair, linked: LinkedModule) -> Check {
+    let metadata = replication.node.metadata.current();
+    let (through_ms, partitions_complete, definitions, mut warnings) =
+        replication.progress.of(linked.feed, |feed| {
+            (feed.through_ms, feed.partitions_complete, feed.definitions.clone(), feed.limits.clone())
+        });
+    let through_ms = through_ms.max(replication.node.link_directory().through_ms(linked));
+
+    if notes::went_back_to_ms(&metadata, link).is_some() {
+        warnings.push(
+            "the source has gone back to an older state, and lacks writes that this cluster has".into(),
+        );
+    }
+    let from_there = |line: &String| format!("the definition {}here", line.trim_end_matches("there"));
+    warnings.extend(definitions.iter().flatten().map(from_there));
+    if warnings.len() > WARNINGS_MAX {
+        let more = warnings.split_off(WARNINGS_MAX - 1).len();
+        warnings.push(format!("there are {more} more warnings; see the source"));
     }
 
-    /// A check that only tells the target what this node knows.
-    fn check_for(&self, link: &str, target: Pair, linked: LinkedModule) -> Check {
-        let metadata = self.node.metadata.current();
-        let (through_ms, partitions_complete, definitions, mut warnings) =
-            self.progress.of(linked.feed, |feed| {
-                (feed.through_ms, feed.partitions_complete, feed.definitions.clone(), feed.limits.clone())
-            });
-        let through_ms = through_ms.max(self.node.link_directory().through_ms(linked));
+    let received = Received {
+        begun_ms: linked.begun_ms,
+        through_ms,
+        is_complete: through_ms > linked.since_ms,
+        partitions: replication.node.ring.load().size().count(),
+        partitions_complete,
+        mark: notes::mark(&metadata, target.0),
+        heard_ms: 0,
+        // A sender that has just started does not know them yet.
+        warned_ms: if definitions.is_some() { replication.node.clock.wall_ms() } else { 0 },
+        warnings,
+    };
+    Check { received, limits: replication.host.limits(target.1), ..Check::default() }
+}
 
-        if notes::went_back_to_ms(&metadata, link).is_some() {
-            warnings.push(
-                "the source has gone back to an older state, and lacks writes that this cluster has".into(),
-            );
-        }
-        let from_there = |line: &String| format!("the definition {}here", line.trim_end_matches("there"));
-        warnings.extend(definitions.iter().flatten().map(from_there));
-        if warnings.len() > WARNINGS_MAX {
-            let more = warnings.split_off(WARNINGS_MAX - 1).len();
-            warnings.push(format!("there are {more} more warnings; see the source"));
-        }
-
-        let received = Received {
-            begun_ms: linked.begun_ms,
-            through_ms,
-            is_complete: through_ms > linked.since_ms,
-            partitions: self.node.ring.load().size().count(),
-            partitions_complete,
-            mark: notes::mark(&metadata, target.0),
-            heard_ms: 0,
-            // A sender that has just started does not know them yet.
-            warned_ms: if definitions.is_some() { self.node.clock.wall_ms() } else { 0 },
-            warnings,
-        };
-        Check { received, limits: self.host.limits(target.1), ..Check::default() }
+async fn note_writes_at_target(
+    replication: &Replication,
+    target: Pair,
+    writes: Option<OwnWrites>,
+) -> Result<(), String> {
+    if writes == notes::writes_at_target(&replication.node.metadata.current(), target) {
+        return Ok(());
     }
-
-    /// Tells the target at once what an operator has waited for. The source may be switched off next.
-    pub(super) async fn tell_target(&self, name: &str, link: &Link) {
-        let Some((this, target)) = self.this.upgrade().zip(link.target) else { return };
-        let peer = Peer::new(&this, link.clone());
-        let tell = async |facts: ModuleFacts, linked| {
-            peer.ask_any(facts, Operation::Merge, &[]).await?;
-            if peer.has_checks.get() {
-                let check = self.check_for(name, Pair(target, facts.name), linked);
-                let checked: Checked =
-                    from_json(&peer.ask(facts, Operation::Check, &json_row(&check)?).await?)?;
-                self.note_writes_at_target(Pair(target, facts.name), checked.own_writes).await?;
-            }
-            Ok::<_, String>(())
-        };
-
-        let told = async {
-            self.collect().await;
-            let is_verified =
-                link.modules.values().any(|linked| self.progress.of(linked.feed, |its| its.is_verified));
-            if is_verified && self.sees_majority() {
-                let _ = self.raise_mark(name, target, 0).await;
-            }
-            let modules = link
-                .modules
-                .iter()
-                .filter_map(|(module, linked)| Some((self.service(module).ok()?, *linked)));
-            join_all(modules.map(|(service, linked)| tell(service.facts(), linked))).await
-        };
-        // If this fails, the senders tell it within seconds.
-        let _ = tokio::time::timeout(TOLD_WITHIN, Box::pin(told)).await;
-    }
+    let noted = replication.change_with_notes(move |_, notes| notes.set_writes_at_target(target, writes));
+    noted.await.map_err(|refusal| refusal.detail)
 }

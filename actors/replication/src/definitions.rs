@@ -11,6 +11,7 @@ use ringwork_cluster::backup::rows;
 use ringwork_cluster::context::metadata;
 use ringwork_cluster::partition::linked::ModuleFacts;
 use ringwork_core::cluster::metadata::NamespaceName;
+use ringwork_core::internal::reason::Reason;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ impl Differences {
         let different = self.different.keys().map(|name| format!("{name} differs there"));
         missing
             .chain(different)
-            .chain(self.only_there.iter().map(|name| format!("{name} exists only there")))
+            .chain(self.only_there.iter().map(|name| format!("{name} exists {}", Reason::OnlyThere)))
             .collect()
     }
 }

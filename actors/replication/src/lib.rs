@@ -78,6 +78,19 @@ use std::sync::{Arc, Weak};
 /// Posts a body to one URL, and returns that of a successful answer.
 pub type Post = Box<dyn Fn(Bytes) -> Later<Result<Bytes, String>>>;
 
+/// The same, with a failure that says what it means for the next request.
+#[doc(hidden)]
+pub type TypedPost = Box<dyn Fn(Bytes) -> Later<Result<Bytes, PostFailure>>>;
+
+/// Why a [`TypedPost`] has failed.
+#[doc(hidden)]
+pub struct PostFailure {
+    /// For the operator.
+    pub why: String,
+    /// `None` if the host has only a [`Post`]. [`LinkHost::obstacle_in`] is asked then.
+    pub obstacle: Option<Obstacle>,
+}
+
 /// Gets the key of an item, its encoding and its version, and appends its lines to the body for a stream.
 pub type Render = Box<dyn FnMut(&[u8], &[u8], &str, &mut Vec<u8>) -> Result<(), String>>;
 
@@ -85,6 +98,17 @@ pub type Render = Box<dyn FnMut(&[u8], &[u8], &str, &mut Vec<u8>) -> Result<(), 
 pub trait LinkHost: Send + Sync {
     /// Prepares requests to one of the URLs. It is called again after each failure.
     fn connect(&self, endpoint: &Endpoint, url: &str, kind: LinkKind) -> Result<Post, String>;
+
+    /// The same, for a host that knows what its failures mean.
+    #[doc(hidden)]
+    fn connect_typed(&self, endpoint: &Endpoint, url: &str, kind: LinkKind) -> Result<TypedPost, String> {
+        let post = self.connect(endpoint, url, kind)?;
+        Ok(Box::new(move |body| {
+            let answer = post(body);
+            Box::pin(async { answer.await.map_err(|why| PostFailure { why, obstacle: None }) })
+        }))
+    }
+
     /// `None` if the module cannot be streamed.
     fn renderer(&self, module: &str, metadata: &Metadata) -> Option<Render>;
     /// Why the module must not be sent to another cluster.

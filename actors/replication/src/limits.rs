@@ -93,68 +93,75 @@ fn differing<'a>(ours: &'a [Limit], theirs: &'a [Limit]) -> impl Iterator<Item =
     ours.iter().filter(|own| own.among(theirs).is_some_and(|their| their.value != own.value))
 }
 
-impl Replication {
-    /// A line for each limit that differs at the target.
-    pub(super) fn differing_limits(&self, module: &str, theirs: &[Limit]) -> Vec<String> {
-        differing(&self.host.limits(module), theirs).map(|own| own.described(theirs)).collect()
+/// For a start: this node deletes by its limits also while no other cluster hears of that.
+pub(super) async fn remember_own_limits(replication: &Replication) -> Result<(), String> {
+    let directory = replication.directory()?;
+    let targets = directory.links.values().flat_map(|link| replication.pairs_of(link));
+    for other in Vec::from_iter(targets.chain(replication.sources(&directory))) {
+        remember_limits(
+            replication,
+            other,
+            &notes::limits(&replication.node.metadata.current(), other).theirs,
+        )
+        .await?;
     }
+    Ok(())
+}
 
-    /// For a new link, limits that delete must be equal. Otherwise the link back would delete, after a failover.
-    pub(super) fn check_limits_of_new_link(
-        &self,
-        target: Pair,
-        theirs: &[Limit],
-        accepts_old_data: bool,
-    ) -> Result<(), String> {
-        if let Some(own) = differing(&self.host.limits(target.1), theirs).find(|own| own.deletes) {
-            return Err(format!(
-                "{}; links carry deletions, so the stricter one would delete at both. Make them equal",
-                own.described(theirs)
-            ));
-        }
-        if accepts_old_data { Ok(()) } else { self.check_limits(target, theirs) }
+pub(super) async fn remember_limits(
+    replication: &Replication,
+    other: Pair,
+    theirs: &[Limit],
+) -> Result<(), String> {
+    let before = notes::limits(&replication.node.metadata.current(), other);
+    let after = before.clone().after(&replication.host.limits(other.1), theirs);
+    if after == before {
+        return Ok(());
     }
+    let stored = replication.change_with_notes(move |_, notes| notes.set_limits(other, &after));
+    stored.await.map_err(|refusal| refusal.detail)
+}
 
-    /// Fails if this cluster deletes, or has deleted, what the target keeps.
-    pub(super) fn check_limits(&self, target: Pair, theirs: &[Limit]) -> Result<(), String> {
-        let ours = self.host.limits(target.1);
-        let earlier = notes::limits(&self.node.metadata.current(), target).stricter;
-        let Some(stricter) = ours.iter().chain(&earlier).find(|own| own.deletes_more_than(theirs)) else {
-            return Ok(());
-        };
+/// Fails if this cluster deletes, or has deleted, what the target keeps.
+pub(super) fn check_limits(replication: &Replication, target: Pair, theirs: &[Limit]) -> Result<(), String> {
+    let ours = replication.host.limits(target.1);
+    let earlier = notes::limits(&replication.node.metadata.current(), target).stricter;
+    let Some(stricter) = ours.iter().chain(&earlier).find(|own| own.deletes_more_than(theirs)) else {
+        return Ok(());
+    };
 
-        let Limit { name, shown, .. } = stricter;
-        Err(match ours.contains(stricter) {
-            true => format!(
-                "{name} is {shown} here, and the target keeps more, so the link would delete there; make them equal"
-            ),
-            false => format!(
-                "{name} was {shown} here, and what that has deleted would be deleted at the target, too. To keep it, \
-                 move the clients there, and replace this cluster by an empty one. To delete it there for good, use \
-                 --accept-old-data here"
-            ),
-        })
+    let Limit { name, shown, .. } = stricter;
+    Err(match ours.contains(stricter) {
+        true => format!(
+            "{name} is {shown} here, and the target keeps more, so the link would delete there; make them equal"
+        ),
+        false => format!(
+            "{name} was {shown} here, and what that has deleted would be deleted at the target, too. To keep it, \
+             move the clients there, and replace this cluster by an empty one. To delete it there for good, use \
+             --accept-old-data here"
+        ),
+    })
+}
+
+/// For a new link, limits that delete must be equal. Otherwise the link back would delete, after a failover.
+pub(super) fn check_limits_of_new_link(
+    replication: &Replication,
+    target: Pair,
+    theirs: &[Limit],
+    accepts_old_data: bool,
+) -> Result<(), String> {
+    if let Some(own) = differing(&replication.host.limits(target.1), theirs).find(|own| own.deletes) {
+        return Err(format!(
+            "{}; links carry deletions, so the stricter one would delete at both. Make them equal",
+            own.described(theirs)
+        ));
     }
+    if accepts_old_data { Ok(()) } else { check_limits(replication, target, theirs) }
+}
 
-    pub(super) async fn remember_limits(&self, other: Pair, theirs: &[Limit]) -> Result<(), String> {
-        let before = notes::limits(&self.node.metadata.current(), other);
-        let after = before.clone().after(&self.host.limits(other.1), theirs);
-        if after == before {
-            return Ok(());
-        }
-        let stored = self.change_with_notes(move |_, notes| notes.set_limits(other, &after));
-        stored.await.map_err(|refusal| refusal.detail)
-    }
-
-    /// For a start: this node deletes by its limits also while no other cluster hears of that.
-    pub(super) async fn remember_own_limits(&self) -> Result<(), String> {
-        let directory = self.directory()?;
-        let targets = directory.links.values().flat_map(|link| self.pairs_of(link));
-        for other in Vec::from_iter(targets.chain(self.sources(&directory))) {
-            self.remember_limits(other, &notes::limits(&self.node.metadata.current(), other).theirs).await?;
-        }
-        Ok(())
-    }
+/// A line for each limit that differs at the target.
+pub(super) fn differing_limits(replication: &Replication, module: &str, theirs: &[Limit]) -> Vec<String> {
+    differing(&replication.host.limits(module), theirs).map(|own| own.described(theirs)).collect()
 }
 
 #[cfg(test)]

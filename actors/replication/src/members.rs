@@ -116,11 +116,15 @@ impl Replication {
                 return self.check_obeys(&module, owner).map(|()| Blob::default());
             }
             Question::SendAgain { module, feed, keys } => {
-                return self.send_again(&module, feed, keys).await.map(|()| Blob::default());
+                return crate::successors::send_again(self, &module, feed, keys)
+                    .await
+                    .map(|()| Blob::default());
             }
-            Question::Replicas(request) => codec::encode(&self.serve_replicas(request, false).await?.0),
+            Question::Replicas(request) => {
+                codec::encode(&crate::replicas::serve_replicas(self, request, false).await?.0)
+            }
             Question::ReplicasWithReceipt(request) => {
-                codec::encode(&self.serve_replicas(request, true).await?)
+                codec::encode(&crate::replicas::serve_replicas(self, request, true).await?)
             }
             Question::Receipts { receipts, is_in_memory } => {
                 codec::encode(&self.node.verify_receipts(&receipts, is_in_memory).await?)

@@ -3,7 +3,7 @@
 
 use super::batch_limit::BatchLimit;
 use super::protocol::{self, Head, Operation, Reply, ReplyWithReceipts, RequestError};
-use super::{LinkKind, Post, Replication};
+use super::{LinkKind, PostFailure, Replication, TypedPost};
 use bytes::Bytes;
 use ringwork_cluster::context::receipts::Receipt;
 use ringwork_cluster::partition::linked::ModuleFacts;
@@ -78,7 +78,7 @@ pub(super) struct Peer {
     pub(super) link: Link,
     /// Selects the URL. It rises with each failure.
     turn: Cell<usize>,
-    connection: RefCell<Option<Rc<Post>>>,
+    connection: RefCell<Option<Rc<TypedPost>>>,
     /// When the bandwidth allows the next request.
     free_at: Cell<Moment>,
     /// At least how far the target's clock is ahead.
@@ -141,14 +141,17 @@ impl Peer {
 
     async fn post(&self, url: &str, kind: LinkKind, body: Bytes) -> Result<Bytes, RequestFailure> {
         let known = self.connection.borrow().clone();
-        let connect = || self.replication.host.connect(&self.link.endpoint, url, kind).map(Rc::new);
+        let connect = || self.replication.host.connect_typed(&self.link.endpoint, url, kind).map(Rc::new);
         let post = known.map_or_else(connect, Ok)?;
         self.connection.replace(Some(post.clone()));
 
         let within = self.within(body.len());
         let (why, obstacle) = match tokio::time::timeout(within, post(body)).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(why)) => (why.clone(), self.replication.host.obstacle_in(&why)),
+            Ok(Err(PostFailure { why, obstacle })) => {
+                let obstacle = obstacle.unwrap_or_else(|| self.replication.host.obstacle_in(&why));
+                (why, obstacle)
+            }
             Err(_) => (format!("no answer within {} s", within.as_secs()), Obstacle::TooSlow),
         };
         Err(RequestFailure { why, rows: Vec::new(), obstacle })

@@ -224,7 +224,8 @@ impl Replication {
         if !links.is_empty() {
             // They need this long to note a first write.
             tokio::time::sleep(OWN_WRITES_EVERY * 3 / 2).await;
-            join_all(links.into_iter().map(|(name, link)| self.tell_target(name, link))).await;
+            join_all(links.into_iter().map(|(name, link)| crate::contact::tell_target(self, name, link)))
+                .await;
         }
     }
 
@@ -233,7 +234,7 @@ impl Replication {
     fn check_may_recover(&self, directory: &Directory, modules: &[String]) -> Result<(), String> {
         let metadata = self.node.metadata.current();
         let is_wanted = |module: &str| modules.iter().any(|wanted| wanted == module);
-        for source in self.sources_without_link_back(directory) {
+        for source in crate::sources::sources_without_link_back(self, directory) {
             if is_wanted(source.1)
                 && notes::own_writes(&metadata, source).is_none_or(|own| !own.is_taken_over)
             {

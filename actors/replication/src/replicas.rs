@@ -67,172 +67,170 @@ struct Group {
 
 type Groups = BTreeMap<Partition, Group>;
 
-impl Replication {
-    /// Carries out [`Operation::Merge`] or [`Operation::Compare`].
-    pub(super) async fn pass_to_replicas(
-        &self,
-        head: &Head,
-        rows: Vec<Row>,
-        receipts: &mut Vec<Receipt>,
-    ) -> Result<Vec<u8>, RequestError> {
-        let begun = self.node.clock.moment();
-        let mut groups = Groups::new();
-        for (position, group) in self.groups_of(head, &rows).await?.into_iter().enumerate() {
-            groups.entry(group).or_default().positions.push(position);
-        }
-
-        let copies = self.node.record().copies();
-        let majority = copies.majority();
-        let requests = self.requests(head, &rows, copies.written, &mut groups);
-        *receipts = self.gather(requests, &mut groups, majority, head.has_checks()).await;
-
-        let failed = Vec::from_iter(groups.extract_if(.., |_, group| group.results.len() < majority));
-        let outcome = failed.first().map_or(Ok(()), |(first, group)| {
-            let why = group.problem.as_deref().unwrap_or("too many of its replicas are down");
-            Err(RequestError {
-                why: format!("its partition {first} has no majority: {why}"),
-                rows: failed.iter().flat_map(|(_, group)| &group.positions).copied().collect(),
-            })
-        });
-
-        if head.operation == Operation::Merge {
-            for group in groups.values().filter(|group| !group.unconfirmed.is_empty()) {
-                let items = Vec::from_iter(group.positions.iter().map(|position| rows[*position].1.clone()));
-                self.service(&head.module)?.send_later(&items, &group.unconfirmed, begun);
-            }
-            return outcome.map(|()| Vec::new());
-        }
-
-        let mut differs = vec![1; rows.len()];
-        for group in groups.values() {
-            for (index, position) in group.positions.iter().enumerate() {
-                let equal = group.results.iter().filter(|result| result.get(index) == Some(&1)).count();
-                differs[*position] = u8::from(equal < majority);
-            }
-        }
-        outcome.map(|()| differs)
-    }
-
-    async fn groups_of(&self, head: &Head, rows: &[Row]) -> Result<Vec<Partition>, String> {
-        let size =
-            if planted(Mutant::RouteBySourceRing) { head.ring_size } else { self.node.ring.load().size() };
-        if head.operation == Operation::Compare || rows.is_empty() {
-            let group = |(_, value): &Row| {
-                let routing_key = value.get(FINGERPRINT_BYTES..).ok_or("a key has no fingerprint")?;
-                Ok(size.partition_of(&KeyHash::of(&head.module, routing_key)))
-            };
-            return rows.iter().map(group).collect();
-        }
-
-        let service = self.node.modules.named(&head.module).ok_or("the node is stopping")?;
-        let items = Vec::from_iter(rows.iter().map(|(_, item)| item.clone()));
-        let found = self.node.spawner.on_pool_in_turn(move || service.first_partitions(&items, size));
-        found.await.map_err(|full| full.to_string())?
-    }
-
-    fn requests(
-        &self,
-        head: &Head,
-        all: &[Row],
-        copies: usize,
-        groups: &mut Groups,
-    ) -> BTreeMap<NodeId, ReplicaRequest> {
-        let view = self.node.ring.load();
-        let mut requests = BTreeMap::new();
-        for (&first, group) in groups {
-            let mut encoded = Vec::new();
-            group.positions.iter().for_each(|at| rows::put(&mut encoded, &all[*at].0, &all[*at].1));
-            let encoded = Blob::from(encoded);
-
-            let hash = KeyHash::in_partition(view.size(), view.size().clockwise(first, 0));
-            for entry in view.preflist(&head.module, &hash, copies) {
-                let PreflistEntry { partition, node, role, possession } = entry;
-                if role != Role::Primary && head.operation == Operation::Compare {
-                    continue;
-                }
-
-                let request = requests.entry(node).or_insert_with(|| ReplicaRequest {
-                    operation: head.operation,
-                    source: head.source,
-                    module: head.module.clone(),
-                    rows: BTreeMap::new(),
-                    replicas: Vec::new(),
-                });
-                request.rows.insert(first, encoded.clone());
-                request.replicas.push(Replica { group: first, partition, role, possession });
-                group.unconfirmed.push(partition);
-            }
-        }
-        requests
-    }
-
-    /// Returns the receipts, if they are wanted.
-    async fn gather(
-        &self,
-        requests: BTreeMap<NodeId, ReplicaRequest>,
-        groups: &mut Groups,
-        majority: usize,
-        wants_receipts: bool,
-    ) -> Vec<Receipt> {
-        let ask = async |node, request: ReplicaRequest| {
-            let replicas = request.replicas.clone();
-            let answer = match wants_receipts {
-                true => self.ask::<Served>(node, &Question::ReplicasWithReceipt(request)).await,
-                false => self.ask(node, &Question::Replicas(request)).await.map(|results| (results, None)),
-            };
-            let (results, receipt) = answer.unwrap_or_else(|why| (vec![Err(why); replicas.len()], None));
-            (replicas.into_iter().zip(results), receipt)
+/// The part of one node.
+pub(super) async fn serve_replicas(
+    replication: &Replication,
+    request: ReplicaRequest,
+    wants_receipt: bool,
+) -> Result<Served, String> {
+    let service = replication.service(&request.module)?.clone();
+    let results: Vec<ReplicaResult> = if request.operation == Operation::Merge {
+        join_all(request.replicas.iter().map(|replica| request.merge(&*service, replica))).await
+    } else {
+        let node = replication.node.clone();
+        let compare = move || {
+            request.replicas.iter().map(|replica| request.compare(&node, &*service, replica)).collect()
         };
-        let mut receipts = Vec::new();
-        let mut pending =
-            FuturesUnordered::from_iter(requests.into_iter().map(|(node, request)| ask(node, request)));
+        replication.node.spawner.on_pool_in_turn(compare).await.map_err(|full| full.to_string())?
+    };
 
-        loop {
-            let next = match groups.values().all(|group| group.results.len() >= majority) {
-                true => tokio::time::timeout(LAST_REPLICA_WITHIN, pending.next()).await.ok().flatten(),
-                false => pending.next().await,
-            };
-            let Some((results, receipt)) = next else { return receipts };
-            receipts.extend(receipt);
+    // An item that is found equal will not be sent, so it has to be synced, too.
+    let is_relied_on = results.iter().flatten().any(|same| same.is_empty() || same.contains(&1));
+    let receipt = (is_relied_on && wants_receipt).then(|| replication.node.next_receipt()).transpose()?;
+    if is_relied_on && !planted(Mutant::ConfirmBeforeSync) {
+        replication.node.storage.barrier(true).await.map_err(|error| error.to_string())?;
+    }
+    Ok((results, receipt))
+}
 
-            for (replica, result) in results {
-                let group = groups.entry(replica.group).or_default();
-                match result {
-                    Ok(result) => {
-                        group.unconfirmed.retain(|partition| *partition != replica.partition);
-                        group.results.extend((replica.role == Role::Primary).then_some(result));
-                    }
-                    Err(why) => group.problem = Some(why),
+/// Returns the receipts, if they are wanted.
+async fn gather(
+    replication: &Replication,
+    requests: BTreeMap<NodeId, ReplicaRequest>,
+    groups: &mut Groups,
+    majority: usize,
+    wants_receipts: bool,
+) -> Vec<Receipt> {
+    let ask = async |node, request: ReplicaRequest| {
+        let replicas = request.replicas.clone();
+        let answer = match wants_receipts {
+            true => replication.ask::<Served>(node, &Question::ReplicasWithReceipt(request)).await,
+            false => replication.ask(node, &Question::Replicas(request)).await.map(|results| (results, None)),
+        };
+        let (results, receipt) = answer.unwrap_or_else(|why| (vec![Err(why); replicas.len()], None));
+        (replicas.into_iter().zip(results), receipt)
+    };
+    let mut receipts = Vec::new();
+    let mut pending =
+        FuturesUnordered::from_iter(requests.into_iter().map(|(node, request)| ask(node, request)));
+
+    loop {
+        let next = match groups.values().all(|group| group.results.len() >= majority) {
+            true => tokio::time::timeout(LAST_REPLICA_WITHIN, pending.next()).await.ok().flatten(),
+            false => pending.next().await,
+        };
+        let Some((results, receipt)) = next else { return receipts };
+        receipts.extend(receipt);
+
+        for (replica, result) in results {
+            let group = groups.entry(replica.group).or_default();
+            match result {
+                Ok(result) => {
+                    group.unconfirmed.retain(|partition| *partition != replica.partition);
+                    group.results.extend((replica.role == Role::Primary).then_some(result));
                 }
+                Err(why) => group.problem = Some(why),
             }
         }
     }
+}
 
-    /// The part of one node.
-    pub(super) async fn serve_replicas(
-        &self,
-        request: ReplicaRequest,
-        wants_receipt: bool,
-    ) -> Result<Served, String> {
-        let service = self.service(&request.module)?.clone();
-        let results: Vec<ReplicaResult> = if request.operation == Operation::Merge {
-            join_all(request.replicas.iter().map(|replica| request.merge(&*service, replica))).await
-        } else {
-            let node = self.node.clone();
-            let compare = move || {
-                request.replicas.iter().map(|replica| request.compare(&node, &*service, replica)).collect()
-            };
-            self.node.spawner.on_pool_in_turn(compare).await.map_err(|full| full.to_string())?
-        };
+fn requests(
+    replication: &Replication,
+    head: &Head,
+    all: &[Row],
+    copies: usize,
+    groups: &mut Groups,
+) -> BTreeMap<NodeId, ReplicaRequest> {
+    let view = replication.node.ring.load();
+    let mut requests = BTreeMap::new();
+    for (&first, group) in groups {
+        let mut encoded = Vec::new();
+        group.positions.iter().for_each(|at| rows::put(&mut encoded, &all[*at].0, &all[*at].1));
+        let encoded = Blob::from(encoded);
 
-        // An item that is found equal will not be sent, so it has to be synced, too.
-        let is_relied_on = results.iter().flatten().any(|same| same.is_empty() || same.contains(&1));
-        let receipt = (is_relied_on && wants_receipt).then(|| self.node.next_receipt()).transpose()?;
-        if is_relied_on && !planted(Mutant::ConfirmBeforeSync) {
-            self.node.storage.barrier(true).await.map_err(|error| error.to_string())?;
+        let hash = KeyHash::in_partition(view.size(), view.size().clockwise(first, 0));
+        for entry in view.preflist(&head.module, &hash, copies) {
+            let PreflistEntry { partition, node, role, possession } = entry;
+            if role != Role::Primary && head.operation == Operation::Compare {
+                continue;
+            }
+
+            let request = requests.entry(node).or_insert_with(|| ReplicaRequest {
+                operation: head.operation,
+                source: head.source,
+                module: head.module.clone(),
+                rows: BTreeMap::new(),
+                replicas: Vec::new(),
+            });
+            request.rows.insert(first, encoded.clone());
+            request.replicas.push(Replica { group: first, partition, role, possession });
+            group.unconfirmed.push(partition);
         }
-        Ok((results, receipt))
     }
+    requests
+}
+
+async fn groups_of(replication: &Replication, head: &Head, rows: &[Row]) -> Result<Vec<Partition>, String> {
+    let size =
+        if planted(Mutant::RouteBySourceRing) { head.ring_size } else { replication.node.ring.load().size() };
+    if head.operation == Operation::Compare || rows.is_empty() {
+        let group = |(_, value): &Row| {
+            let routing_key = value.get(FINGERPRINT_BYTES..).ok_or("a key has no fingerprint")?;
+            Ok(size.partition_of(&KeyHash::of(&head.module, routing_key)))
+        };
+        return rows.iter().map(group).collect();
+    }
+
+    let service = replication.node.modules.named(&head.module).ok_or("the node is stopping")?;
+    let items = Vec::from_iter(rows.iter().map(|(_, item)| item.clone()));
+    let found = replication.node.spawner.on_pool_in_turn(move || service.first_partitions(&items, size));
+    found.await.map_err(|full| full.to_string())?
+}
+
+/// Carries out [`Operation::Merge`] or [`Operation::Compare`].
+pub(super) async fn pass_to_replicas(
+    replication: &Replication,
+    head: &Head,
+    rows: Vec<Row>,
+    receipts: &mut Vec<Receipt>,
+) -> Result<Vec<u8>, RequestError> {
+    let begun = replication.node.clock.moment();
+    let mut groups = Groups::new();
+    for (position, group) in groups_of(replication, head, &rows).await?.into_iter().enumerate() {
+        groups.entry(group).or_default().positions.push(position);
+    }
+
+    let copies = replication.node.record().copies();
+    let majority = copies.majority();
+    let requests = requests(replication, head, &rows, copies.written, &mut groups);
+    *receipts = gather(replication, requests, &mut groups, majority, head.has_checks()).await;
+
+    let failed = Vec::from_iter(groups.extract_if(.., |_, group| group.results.len() < majority));
+    let outcome = failed.first().map_or(Ok(()), |(first, group)| {
+        let why = group.problem.as_deref().unwrap_or("too many of its replicas are down");
+        Err(RequestError {
+            why: format!("its partition {first} has no majority: {why}"),
+            rows: failed.iter().flat_map(|(_, group)| &group.positions).copied().collect(),
+        })
+    });
+
+    if head.operation == Operation::Merge {
+        for group in groups.values().filter(|group| !group.unconfirmed.is_empty()) {
+            let items = Vec::from_iter(group.positions.iter().map(|position| rows[*position].1.clone()));
+            replication.service(&head.module)?.send_later(&items, &group.unconfirmed, begun);
+        }
+        return outcome.map(|()| Vec::new());
+    }
+
+    let mut differs = vec![1; rows.len()];
+    for group in groups.values() {
+        for (index, position) in group.positions.iter().enumerate() {
+            let equal = group.results.iter().filter(|result| result.get(index) == Some(&1)).count();
+            differs[*position] = u8::from(equal < majority);
+        }
+    }
+    outcome.map(|()| differs)
 }
 
 impl ReplicaRequest {

@@ -18,6 +18,7 @@ use ringwork_cluster::partition::vnode::link_feed::{FeedName, LinkTask};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::knobs;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::replication::comparison::{Comparison, Skipping};
@@ -202,7 +203,7 @@ impl Sender {
                 // The pause grows only after each URL has failed, so one dead URL does not delay the others.
                 self.contact.borrow_mut().break_off();
                 let doublings = (failures / self.peer.link.endpoint.urls.len().max(1)).min(8);
-                tokio::time::sleep(PAUSE_MAX.min(ROUND_EVERY * (1 << doublings))).await;
+                tokio::time::sleep(Backoff::new(ROUND_EVERY, PAUSE_MAX).after(doublings as u32)).await;
             } else if !skips_pause {
                 tokio::time::sleep(next_round.saturating_sub(node.clock.moment())).await;
             }

@@ -160,7 +160,7 @@ impl Replication {
 
     /// The status as the members report it.
     pub async fn status(&self) -> ReplicationStatus {
-        let (reports, received) = join(self.collect(), self.status_of_sources()).await;
+        let (reports, received) = join(self.collect(), crate::sources::status_of_sources(self)).await;
         let directory = self.node.link_directory();
 
         let mut sources = BTreeMap::<_, Vec<_>>::new();
@@ -185,7 +185,7 @@ impl Replication {
             links: directory
                 .links
                 .iter()
-                .map(|(name, link)| (name.clone(), self.link_status(name, link, &reports)))
+                .map(|(name, link)| (name.clone(), link_status(self, name, link, &reports)))
                 .collect(),
             sources,
             received,
@@ -208,16 +208,7 @@ impl Replication {
 
     /// A line for each definition that differs at the target of a link. `None` if that does not answer soon.
     pub async fn differing_definitions(self: &Arc<Self>, name: &str) -> Option<Vec<String>> {
-        tokio::time::timeout(DEFINITIONS_WITHIN, self.differing(name)).await.ok().flatten()
-    }
-
-    async fn differing(self: &Arc<Self>, name: &str) -> Option<Vec<String>> {
-        let peer = Peer::new(self, self.link(name).ok().filter(|link| link.target.is_some())?);
-        let mut lines = Vec::new();
-        for module in peer.link.modules.keys() {
-            lines.extend(peer.compare_definitions(self.service(module).ok()?.facts()).await.ok()?.lines());
-        }
-        Some(lines)
+        tokio::time::timeout(DEFINITIONS_WITHIN, differing(self, name)).await.ok().flatten()
     }
 
     /// Why the two sides of a link may have different data although all is sent.
@@ -256,68 +247,6 @@ impl Replication {
         all
     }
 
-    fn link_status(&self, name: &str, link: &Link, reports: &[Report]) -> LinkStatus {
-        let of = |linked: &LinkedModule| {
-            Vec::from_iter(reports.iter().filter_map(|report| report.get(&linked.feed)))
-        };
-        let modules = link
-            .modules
-            .iter()
-            .map(|(name, linked)| (name.clone(), self.module_status(link, name, &of(linked))));
-        let offsets_ms = link.modules.values().flat_map(of).map(|report| report.activity.clock_offset_ms);
-
-        let definitions =
-            link.modules.values().map(|linked| self.progress.of(linked.feed, |its| its.definitions.clone()));
-
-        LinkStatus {
-            kind: LinkKind::of(link),
-            target: link.target.map(|target| target.to_string()),
-            urls: link.endpoint.urls.iter().map(|url| shown_url(url).to_owned()).collect(),
-            bytes_per_second: link.bytes_per_second,
-            modules: modules.collect(),
-            clock_offset_ms: offsets_ms.max_by_key(|ms| ms.unsigned_abs()).unwrap_or(0),
-            definitions: definitions.flatten().reduce(|one, other| [one, other].concat()),
-            warnings: self.warnings(name, link),
-        }
-    }
-
-    fn module_status(&self, link: &Link, module: &str, reports: &[&FeedReport]) -> LinkedModuleStatus {
-        let linked = link.modules[module];
-        let through_ms = self.progress.of(linked.feed, |its| its.through_ms).max(linked.since_ms);
-        let lag_ms = self.node.clock.wall_ms().saturating_sub(through_ms);
-        let expires_in_ms = self.expires_in_ms(module, linked);
-        let partitions_copying = reports.iter().map(|report| report.groups_copying).sum();
-        let activities = || reports.iter().map(|report| &report.activity);
-
-        let state = match () {
-            () if expires_in_ms == Some(0) => "expired",
-            () if link.is_paused => "paused",
-            () if activities().any(|activity| activity.is_failing) => "failing",
-            () if partitions_copying > 0 || through_ms == linked.since_ms => "copying",
-            () if lag_ms > USUAL_LAG_MS_MAX => "lagging",
-            () => "running",
-        };
-        let worst =
-            activities().max_by_key(|its| (its.is_failing, its.last_error.as_ref().map(|error| error.at_ms)));
-        LinkedModuleStatus {
-            state: state.to_owned(),
-            lag_ms,
-            expires_in_ms,
-            partitions_copying,
-            keys_waiting: reports.iter().map(|report| report.marked_keys).sum(),
-            items_sent: activities().map(|activity| activity.items).sum(),
-            bytes_sent: activities().map(|activity| activity.bytes).sum(),
-            last_error: worst.and_then(|activity| activity.last_error.clone()),
-        }
-    }
-
-    fn expires_in_ms(&self, module: &str, linked: LinkedModule) -> Option<u64> {
-        let kept_ms = self.service(module).ok()?.facts().deletions_kept_ms;
-        Some(
-            self.node.link_directory().expires_ms(linked, kept_ms)?.saturating_sub(self.node.clock.wall_ms()),
-        )
-    }
-
     /// Adds the metrics of this node's senders.
     pub fn add_metrics(&self, metrics: &mut Metrics) {
         let directory = self.node.link_directory();
@@ -331,7 +260,7 @@ impl Replication {
                 let through_ms = own.groups_through_ms.values().min().copied().unwrap_or(now_ms);
                 let values = [
                     now_ms.saturating_sub(through_ms) as f64 / 1000.0,
-                    self.expires_in_ms(module, *linked).map_or(f64::INFINITY, |ms| ms as f64 / 1000.0),
+                    expires_in_ms(self, module, *linked).map_or(f64::INFINITY, |ms| ms as f64 / 1000.0),
                     own.marked_keys as f64,
                     own.activity.items as f64,
                     own.activity.bytes as f64,
@@ -363,7 +292,7 @@ impl Replication {
         let help =
             "The time since this cluster last had everything of a `source`; infinite while it is incomplete.";
         let mut series = metrics.add("ringwork_replication_source_lag_seconds".to_owned(), help, GAUGE);
-        for (source, status) in self.own_status_of_sources() {
+        for (source, status) in crate::sources::own_status_of_sources(self) {
             let Some(lag_s) = status
                 .lag_ms
                 .map(|ms| ms as f64 / 1000.0)
@@ -374,4 +303,85 @@ impl Replication {
             series.with(&[("source", &source.0.to_string()), ("service", source.1)], lag_s);
         }
     }
+}
+
+fn expires_in_ms(replication: &Replication, module: &str, linked: LinkedModule) -> Option<u64> {
+    let kept_ms = replication.service(module).ok()?.facts().deletions_kept_ms;
+    Some(
+        replication
+            .node
+            .link_directory()
+            .expires_ms(linked, kept_ms)?
+            .saturating_sub(replication.node.clock.wall_ms()),
+    )
+}
+
+fn module_status(
+    replication: &Replication,
+    link: &Link,
+    module: &str,
+    reports: &[&FeedReport],
+) -> LinkedModuleStatus {
+    let linked = link.modules[module];
+    let through_ms = replication.progress.of(linked.feed, |its| its.through_ms).max(linked.since_ms);
+    let lag_ms = replication.node.clock.wall_ms().saturating_sub(through_ms);
+    let expires_in_ms = expires_in_ms(replication, module, linked);
+    let partitions_copying = reports.iter().map(|report| report.groups_copying).sum();
+    let activities = || reports.iter().map(|report| &report.activity);
+
+    let state = match () {
+        () if expires_in_ms == Some(0) => "expired",
+        () if link.is_paused => "paused",
+        () if activities().any(|activity| activity.is_failing) => "failing",
+        () if partitions_copying > 0 || through_ms == linked.since_ms => "copying",
+        () if lag_ms > USUAL_LAG_MS_MAX => "lagging",
+        () => "running",
+    };
+    let worst =
+        activities().max_by_key(|its| (its.is_failing, its.last_error.as_ref().map(|error| error.at_ms)));
+    LinkedModuleStatus {
+        state: state.to_owned(),
+        lag_ms,
+        expires_in_ms,
+        partitions_copying,
+        keys_waiting: reports.iter().map(|report| report.marked_keys).sum(),
+        items_sent: activities().map(|activity| activity.items).sum(),
+        bytes_sent: activities().map(|activity| activity.bytes).sum(),
+        last_error: worst.and_then(|activity| activity.last_error.clone()),
+    }
+}
+
+fn link_status(replication: &Replication, name: &str, link: &Link, reports: &[Report]) -> LinkStatus {
+    let of =
+        |linked: &LinkedModule| Vec::from_iter(reports.iter().filter_map(|report| report.get(&linked.feed)));
+    let modules = link
+        .modules
+        .iter()
+        .map(|(name, linked)| (name.clone(), module_status(replication, link, name, &of(linked))));
+    let offsets_ms = link.modules.values().flat_map(of).map(|report| report.activity.clock_offset_ms);
+
+    let definitions = link
+        .modules
+        .values()
+        .map(|linked| replication.progress.of(linked.feed, |its| its.definitions.clone()));
+
+    LinkStatus {
+        kind: LinkKind::of(link),
+        target: link.target.map(|target| target.to_string()),
+        urls: link.endpoint.urls.iter().map(|url| shown_url(url).to_owned()).collect(),
+        bytes_per_second: link.bytes_per_second,
+        modules: modules.collect(),
+        clock_offset_ms: offsets_ms.max_by_key(|ms| ms.unsigned_abs()).unwrap_or(0),
+        definitions: definitions.flatten().reduce(|one, other| [one, other].concat()),
+        warnings: replication.warnings(name, link),
+    }
+}
+
+async fn differing(replication: &Arc<Replication>, name: &str) -> Option<Vec<String>> {
+    let peer = Peer::new(replication, replication.link(name).ok().filter(|link| link.target.is_some())?);
+    let mut lines = Vec::new();
+    for module in peer.link.modules.keys() {
+        lines.extend(peer.compare_definitions(replication.service(module).ok()?.facts()).await.ok()?.lines());
+    }
+    Some(lines)
 }

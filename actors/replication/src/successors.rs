@@ -63,60 +63,63 @@ impl Sender {
     }
 }
 
-impl Replication {
-    /// Marks keys in this node's feeds of a stream. Returns when the marks are on the disk.
-    pub(super) async fn send_again(
-        &self,
-        module: &str,
-        feed: FeedId,
-        keys: KeysByGroup,
-    ) -> Result<(), String> {
-        let directory = self.directory()?;
-        // The stream was removed, or this node has yet to begin it.
-        if !directory.links.values().flat_map(|link| link.modules.values()).any(|linked| linked.feed == feed)
-        {
-            return Ok(());
-        }
+/// `None` if the vnode is starting or moving, or if its feed has ended meanwhile.
+async fn mark_in_feed(
+    replication: &Replication,
+    module: &str,
+    id: FeedId,
+    group: Partition,
+    keys: Vec<Blob>,
+) -> Option<()> {
+    let service = replication.service(module).ok()?;
+    let ownership = replication.node.ring.load().ownership(group)?;
+    if ownership.holder != replication.node.id || !service.start_vnode(group).await {
+        return None;
+    }
+    let read = || {
+        let (done, changes) = oneshot::channel();
+        service.tell(group, LinkTask::Read(FeedName { id, group, target: None, ownership }, done));
+        changes
+    };
 
-        let marking = keys.into_iter().map(|(group, keys)| async move {
-            let marked =
-                tokio::time::timeout(VNODE_ANSWERS_WITHIN, self.mark_in_feed(module, feed, group, keys))
-                    .await;
-            marked
-                .ok()
-                .flatten()
-                .ok_or_else(|| format!("partition {group} is not ready on node {}", self.node.name))
-        });
-        join_all(marking).await.into_iter().collect::<Result<(), String>>()?;
-        self.node.storage.barrier(true).await.map_err(|error| error.to_string())
+    let run = read().await.ok()?.ok()?.run;
+    let refused = keys.iter().map(|key| key.to_vec()).collect();
+    let confirmation = Confirmation { run: run.clone(), keys: Vec::new(), comparison: None, refused };
+    service.tell(group, LinkTask::Confirm(confirmation));
+    // A confirmation has no answer. It has counted if the feed still has the same run.
+    let later_run = read().await.ok()?.ok()?.run;
+
+    // Whoever waits for the deletions has to wait for these keys, too.
+    replication.progress.of(id, |feed| {
+        let known = feed.groups.entry(group).or_default();
+        known.setbacks += 1;
+        known.sent_for = 0;
+    });
+    later_run.ptr_eq(&run).then_some(())
+}
+
+/// Marks keys in this node's feeds of a stream. Returns when the marks are on the disk.
+pub(super) async fn send_again(
+    replication: &Replication,
+    module: &str,
+    feed: FeedId,
+    keys: KeysByGroup,
+) -> Result<(), String> {
+    let directory = replication.directory()?;
+    // The stream was removed, or this node has yet to begin it.
+    if !directory.links.values().flat_map(|link| link.modules.values()).any(|linked| linked.feed == feed) {
+        return Ok(());
     }
 
-    /// `None` if the vnode is starting or moving, or if its feed has ended meanwhile.
-    async fn mark_in_feed(&self, module: &str, id: FeedId, group: Partition, keys: Vec<Blob>) -> Option<()> {
-        let service = self.service(module).ok()?;
-        let ownership = self.node.ring.load().ownership(group)?;
-        if ownership.holder != self.node.id || !service.start_vnode(group).await {
-            return None;
-        }
-        let read = || {
-            let (done, changes) = oneshot::channel();
-            service.tell(group, LinkTask::Read(FeedName { id, group, target: None, ownership }, done));
-            changes
-        };
-
-        let run = read().await.ok()?.ok()?.run;
-        let refused = keys.iter().map(|key| key.to_vec()).collect();
-        let confirmation = Confirmation { run: run.clone(), keys: Vec::new(), comparison: None, refused };
-        service.tell(group, LinkTask::Confirm(confirmation));
-        // A confirmation has no answer. It has counted if the feed still has the same run.
-        let later_run = read().await.ok()?.ok()?.run;
-
-        // Whoever waits for the deletions has to wait for these keys, too.
-        self.progress.of(id, |feed| {
-            let known = feed.groups.entry(group).or_default();
-            known.setbacks += 1;
-            known.sent_for = 0;
-        });
-        later_run.ptr_eq(&run).then_some(())
-    }
+    let marking = keys.into_iter().map(|(group, keys)| async move {
+        let marked =
+            tokio::time::timeout(VNODE_ANSWERS_WITHIN, mark_in_feed(replication, module, feed, group, keys))
+                .await;
+        marked
+            .ok()
+            .flatten()
+            .ok_or_else(|| format!("partition {group} is not ready on node {}", replication.node.name))
+    });
+    join_all(marking).await.into_iter().collect::<Result<(), String>>()?;
+    replication.node.storage.barrier(true).await.map_err(|error| error.to_string())
 }

@@ -34,77 +34,73 @@ pub(super) fn start_when_needed(replication: &Arc<Replication>) {
     let start = async move {
         let is_needed = changes.wait_for(|metadata| Directory::exists(metadata)).await.is_ok();
         if let Some(replication) = weak.upgrade().filter(|_| is_needed) {
-            replication.node.spawner.clone().on_new_thread(|| replication.supervise());
+            replication.node.spawner.clone().on_new_thread(|| supervise(replication));
         }
     };
     replication.node.spawner.on_control(move || drop(spawn(start)));
 }
 
-impl Replication {
-    async fn supervise(self: Arc<Self>) {
-        let node = &self.node;
-        let mut changes = node.metadata.subscribe();
-        let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
-        let mut swept = None;
-        let mut knows_limits = false;
-        let _collector = Task(spawn(self.clone().run_collector()));
-        let _own_writes = Task(spawn(self.clone().note_own_writes()));
+/// Ends the feeds of removed links, and of partitions that have moved. If a partition returns, it has another
+/// ownership, and so gets a new feed.
+fn sweep(replication: &Replication, directory: &Directory) -> Result<(), StoreError> {
+    let node = &replication.node;
+    let feeds = directory.feeds();
+    replication.progress.keep_only(&feeds);
 
-        while !node.is_stopping() {
-            // A node that was away must first learn whether its links still exist, and whether its data is too old.
-            let is_ready = node.spawner.complete() && node.metadata.is_confirmed();
-            if is_ready && let Err(error) = self.settle_old_data().await {
-                tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
-            }
-            knows_limits = knows_limits || is_ready && self.remember_own_limits().await.is_ok();
-            if let Some(directory) = self.directory().ok().filter(|_| is_ready) {
-                running.retain(|name, (link, senders)| {
-                    directory.links.get(name) == Some(link)
-                        && !senders.iter().any(|task| task.0.is_finished())
-                });
-                for (name, link) in directory.links.iter().filter(|(_, link)| !link.is_paused) {
-                    running
-                        .entry(name.clone())
-                        .or_insert_with(|| (link.clone(), self.start_senders(name, link)));
-                }
-
-                let occasion = (directory.feeds(), node.clock.moment().as_secs() / SWEEP_EVERY.as_secs());
-                if swept.replace(occasion.clone()) != Some(occasion)
-                    && let Err(error) = self.sweep(&directory)
-                {
-                    tracing::warn!(%error, "cannot remove the feeds of former links");
-                }
-            }
-            let _ = tokio::time::timeout(node.ticker.until_next(RECONCILE_EVERY), changes.changed()).await;
-        }
-    }
-
-    fn start_senders(self: &Arc<Self>, name: &str, link: &Link) -> Vec<Task> {
-        let peer = Rc::new(Peer::new(self, link.clone()));
-        let senders = link.modules.iter().filter_map(|(module, linked)| {
-            Some(Sender::new(name, peer.clone(), self.service(module).ok()?.clone(), *linked))
-        });
-        senders.map(|sender| Task(spawn(sender.run()))).collect()
-    }
-
-    /// Ends the feeds of removed links, and of partitions that have moved. If a partition returns, it has another
-    /// ownership, and so gets a new feed.
-    fn sweep(&self, directory: &Directory) -> Result<(), StoreError> {
-        let node = &self.node;
-        let feeds = directory.feeds();
-        self.progress.keep_only(&feeds);
-
-        let own = node.store.open(&KeyspaceId::Node)?;
-        for (module, service) in &self.services {
-            for rows in FeedRows::all(&own, module, None)? {
-                if !feeds.contains(&rows.id)
-                    || node.ring.load().state().holder(rows.partition) != Some(node.id)
-                {
-                    service.tell(rows.partition, LinkTask::End(rows.id, rows.partition));
-                    node.storage.submit(rows.removal(&own)?, false, |_| {});
-                }
+    let own = node.store.open(&KeyspaceId::Node)?;
+    for (module, service) in &replication.services {
+        for rows in FeedRows::all(&own, module, None)? {
+            if !feeds.contains(&rows.id) || node.ring.load().state().holder(rows.partition) != Some(node.id) {
+                service.tell(rows.partition, LinkTask::End(rows.id, rows.partition));
+                node.storage.submit(rows.removal(&own)?, false, |_| {});
             }
         }
-        super::contact::remove_records(node, &own, &feeds)
+    }
+    super::contact::remove_records(node, &own, &feeds)
+}
+
+fn start_senders(replication: &Arc<Replication>, name: &str, link: &Link) -> Vec<Task> {
+    let peer = Rc::new(Peer::new(replication, link.clone()));
+    let senders = link.modules.iter().filter_map(|(module, linked)| {
+        Some(Sender::new(name, peer.clone(), replication.service(module).ok()?.clone(), *linked))
+    });
+    senders.map(|sender| Task(spawn(sender.run()))).collect()
+}
+
+async fn supervise(replication: Arc<Replication>) {
+    let node = &replication.node;
+    let mut changes = node.metadata.subscribe();
+    let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
+    let mut swept = None;
+    let mut knows_limits = false;
+    let _collector = Task(spawn(replication.clone().run_collector()));
+    let _own_writes = Task(spawn(crate::sources::note_own_writes(replication.clone())));
+
+    while !node.is_stopping() {
+        // A node that was away must first learn whether its links still exist, and whether its data is too old.
+        let is_ready = node.spawner.complete() && node.metadata.is_confirmed();
+        if is_ready && let Err(error) = replication.settle_old_data().await {
+            tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
+        }
+        knows_limits =
+            knows_limits || is_ready && crate::limits::remember_own_limits(&replication).await.is_ok();
+        if let Some(directory) = replication.directory().ok().filter(|_| is_ready) {
+            running.retain(|name, (link, senders)| {
+                directory.links.get(name) == Some(link) && !senders.iter().any(|task| task.0.is_finished())
+            });
+            for (name, link) in directory.links.iter().filter(|(_, link)| !link.is_paused) {
+                running
+                    .entry(name.clone())
+                    .or_insert_with(|| (link.clone(), start_senders(&replication, name, link)));
+            }
+
+            let occasion = (directory.feeds(), node.clock.moment().as_secs() / SWEEP_EVERY.as_secs());
+            if swept.replace(occasion.clone()) != Some(occasion)
+                && let Err(error) = sweep(&replication, &directory)
+            {
+                tracing::warn!(%error, "cannot remove the feeds of former links");
+            }
+        }
+        let _ = tokio::time::timeout(node.ticker.until_next(RECONCILE_EVERY), changes.changed()).await;
     }
 }

@@ -1,6 +1,7 @@
 //! The number of the last commit, stored beside the database. This module decides whether a store has lost commits that
 //! it cannot have lost by a crash. It does not know when commits are made.
 
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::store::StoreError;
 
 /// A file beside the database with the number of the last commit of this process. It is not synced: it survives the end
@@ -58,9 +59,10 @@ impl LastCommitFile {
             Some(marked) if self.boot_unchanged && number < marked => {
                 let commit_file = self.file.path();
                 let data = commit_file.parent().unwrap_or(commit_file).display();
+                let way_out = Reason::WayOut;
                 Err(StoreError::Damaged(format!(
                     "the journal is damaged: the store ends at commit {number}, but commit {marked} was \
-                     acknowledged. Way out: restore {data} from a backup; or, when other nodes hold replicas of \
+                     acknowledged. {way_out}: restore {data} from a backup; or, when other nodes hold replicas of \
                      its data, move {data}/store away and start the node with --rebuild, which fetches its data \
                      from them; or go on without what was written after the damage: remove {}",
                     commit_file.display()

@@ -1,9 +1,10 @@
 //! `ringwork chat tail`: prints each message once, reconnecting with back-off as needed. Any node can resume the stream
 //! where it broke.
 
-use super::events::{Event, EventParser};
 use super::{TailArguments, gap_warning, message_line, user_path};
 use ringwork_chat::Cursor;
+use ringwork_core::internal::backoff::Backoff;
+use ringwork_core::internal::server_events::{Block, EventParser};
 use ringwork_server::command::client::{
     CliError, NodeClient, explanation, json_line, query_string, write_line,
 };
@@ -12,6 +13,8 @@ use std::collections::{HashSet, VecDeque};
 use std::io::Write;
 use std::time::Duration;
 
+/// Far above the longest message.
+const EVENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Back-off between two attempts: long enough not to load a node that struggles, short enough not to be
 /// noticed.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
@@ -113,7 +116,7 @@ pub(super) async fn run_at(
 
 /// The wait before the attempt that follows `failures` failed ones.
 pub(super) fn back_off(failures: u32) -> Duration {
-    BACK_OFF_MIN.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX)).min(BACK_OFF_MAX)
+    Backoff::new(BACK_OFF_MIN, BACK_OFF_MAX).after(failures)
 }
 
 /// Whether retrying is pointless: the request is invalid, or the output is closed.
@@ -145,10 +148,11 @@ impl Tail<'_> {
         let Some(mut stream) = client.open_stream(&path, &headers).await? else {
             return Ok(Ended::ForGood);
         };
-        let mut parser = EventParser::default();
+        let mut parser = EventParser::new(EVENT_BYTES_MAX);
         let mut events = Vec::new();
         while let Some(piece) = stream.next(SILENCE_MAX).await? {
             parser.feed(&piece, &mut events).map_err(|error| CliError::Failed(error.to_string()))?;
+            events.retain(|block| block.data.is_some());
             // A refused stream contains only a retry delay, which is not progress.
             self.progressed |= !events.is_empty() || parser.resume_after().is_some();
             for event in events.drain(..) {
@@ -163,21 +167,22 @@ impl Tail<'_> {
         Ok(Ended::Closed)
     }
 
-    fn show(&mut self, event: &Event) -> Result<(), CliError> {
+    fn show(&mut self, event: &Block) -> Result<(), CliError> {
+        let data = event.data.as_deref().unwrap_or_default();
         if event.kind == "gap"
-            && let Some(warning) = serde_json::from_str(&event.data).ok().as_ref().and_then(gap_warning)
+            && let Some(warning) = serde_json::from_str(data).ok().as_ref().and_then(gap_warning)
         {
             let _ = writeln!(self.errors, "{warning}");
             return Ok(());
         }
         if !matches!(event.kind.as_str(), "" | "message") {
-            let (kind, said) = (explanation(&event.kind), explanation(&event.data));
+            let (kind, said) = (explanation(&event.kind), explanation(data));
             let _ = writeln!(self.errors, "the node says ({kind}): {said}");
             return Ok(());
         }
 
         // The `id:` of an event is a position, which need not be that of its message.
-        let message = serde_json::from_str::<Value>(&event.data);
+        let message = serde_json::from_str::<Value>(data);
         let own_id = message.as_ref().ok().and_then(|message| message["id"].as_str());
         let id = own_id.or(event.last_id.as_deref()).filter(|id| !id.is_empty());
         if id.is_some_and(|id| !self.recent.insert(id)) {
@@ -191,7 +196,7 @@ impl Tail<'_> {
                 self.output.flush().map_err(CliError::writing)
             }
             Err(_) => {
-                let _ = writeln!(self.errors, "skipped an invalid message: {}", explanation(&event.data));
+                let _ = writeln!(self.errors, "skipped an invalid message: {}", explanation(data));
                 Ok(())
             }
         }

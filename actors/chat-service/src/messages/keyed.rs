@@ -9,6 +9,7 @@ use super::{
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId, RESERVED_FOR};
 use ringwork_cluster::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_http::front::{AppState, Problem};
@@ -58,7 +59,7 @@ impl Drop for Reservation<'_> {
 impl Reservation<'_> {
     async fn send(&mut self, content: Content) -> Result<Stored, Problem> {
         let Self { state, user, key, bounds, .. } = *self;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
 
         while !bounds.left(state).is_zero() {
             let lapses = state.core.clock.moment() + RESERVED_FOR;
@@ -78,8 +79,7 @@ impl Reservation<'_> {
                 _ => {}
             }
 
-            tokio::time::sleep(pause.min(bounds.left(state))).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            tokio::time::sleep(backoff.next_pause().min(bounds.left(state))).await;
         }
         Err(failed_send(&Verdict::Unknown, None))
     }

@@ -1,14 +1,14 @@
 //! `ringwork cluster`: stages, plans and commits cluster changes, and lists the members. Each command sends its request
 //! to one node, which may forward it, then prints the result and suggests the next command.
 
-use super::programs;
 use ringwork_cluster::cluster::administration::{ClusterStatus, PlanStatus, SizedPlan, StagedChange};
 use ringwork_core::internal::advice::PROGRAM;
+pub(crate) use ringwork_server::command::client::understood;
 use ringwork_server::command::client::{
     CliError, DEFAULT_NODE_URL, NodeArguments, NodeClient, explanation, json_line, write_line,
 };
 use ringwork_server::command::table::counted;
-use serde::de::DeserializeOwned;
+use ringwork_server::operate::programs::screen as programs;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
@@ -19,7 +19,7 @@ mod plan;
 mod tests;
 mod violations;
 
-pub(crate) use members::{availability, claimant, members_table, named, obstacles, ring_line};
+pub(crate) use members::{availability, claimant, members_table, obstacles, ring_line};
 pub(crate) use violations::{Alike, violations};
 
 /// Timeout for a request that involves the claimant. It exceeds the node's own deadlines.
@@ -283,17 +283,6 @@ pub async fn run(arguments: ClusterArguments, output: &mut dyn Write) -> Result<
 
 fn client(node: &NodeArguments) -> Result<NodeClient, CliError> {
     Ok(node.client()?.with_answer_timeout(ANSWER_TIMEOUT))
-}
-
-/// Deserializes a response. This can fail if the node runs another release.
-pub(crate) fn understood<T: DeserializeOwned>(answer: &Value, url: &str) -> Result<T, CliError> {
-    T::deserialize(answer).map_err(|error| {
-        CliError::Failed(format!(
-            "{url} sent a response that this release does not understand ({}); is it a node of the same \
-             release? --json shows the raw response",
-            explanation(&error.to_string())
-        ))
-    })
 }
 
 /// Formats a suggested next command for the same node. `command` is what follows the name of the program.

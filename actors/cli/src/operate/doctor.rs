@@ -4,7 +4,6 @@
 mod production;
 
 use super::cluster::understood;
-use super::programs::unfinished_deploy;
 use super::status::safety_of;
 use ringwork_cluster::cluster::administration::{Availability, RingStatus};
 use ringwork_cluster::operator::safety::{Difference, Safety, loss_text};
@@ -12,6 +11,7 @@ use ringwork_cluster::operator::verdicts;
 use ringwork_cluster::outbox::failing::FailingJobs;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::scale;
+use ringwork_server::operate::programs::screen::unfinished_deploy;
 use ringwork_server::settings::shared::SharedValue;
 
 use ringwork_server::command::client::{

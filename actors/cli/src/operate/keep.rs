@@ -9,6 +9,7 @@ use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, printable, write_line,
 };
 use ringwork_server::operate::overview::Overview;
+use ringwork_server::operate::programs::screen::overview;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -86,10 +87,6 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
             &format!("there are no members other than {}", Vec::from_iter(kept).join(", ")),
         ),
     }
-}
-
-pub(super) async fn overview(client: &NodeClient) -> Result<Overview, CliError> {
-    understood(&client.get("/admin/overview").await?, client.url())
 }
 
 /// Changes the setting, and returns its new value.

@@ -2,14 +2,15 @@
 //! the cluster is settled, or a node may stop. Unknown fields in a node's status are printed like the known ones.
 
 use crate::operate::cluster::{claimant, members_table, obstacles, ring_line, understood};
-use crate::operate::programs;
 use awc::http::Method;
 use ringwork_cluster::cluster::administration::{Availability, MemberStatus};
 use ringwork_cluster::operator::safety::Safety;
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, explanation, json_line, printable, write_line,
 };
+use ringwork_server::operate::programs::screen as programs;
 use ringwork_server::operate::safety;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -262,7 +263,7 @@ struct Reached {
 }
 
 async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Reached {
-    let mut pause = POLL_MIN;
+    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
     loop {
         let checked = match what {
             Goal::Ready => check_ready(client).await.map(|()| Reached::default()),
@@ -273,8 +274,7 @@ async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Reached
             Ok(reached) => return reached,
             Err(found) => *obstacle = found,
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(POLL_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -17,11 +17,11 @@ use super::starting::Started;
 use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
-use crate::partition::remote::MESSAGE_UNREADABLE;
 use crate::partition::vnode::{Notice, PendingCall};
 use actix::{ActorContext, ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::internal::quarantine::MethodCall;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
     Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Versions,
@@ -409,8 +409,12 @@ impl<A: ActorModule> Dispatcher<A> {
 
     fn begin(&self, head: &CallHead, mut open: Open<A>, actor: &mut A, ctx: &mut Context<A>) {
         let Some(handles) = A::MESSAGES.iter().find(|handles| handles.name == head.name) else {
-            let why =
-                format!("{MESSAGE_UNREADABLE}its release of {} has no message {:?}", A::SERVICE, head.name);
+            let why = format!(
+                "{reason}its release of {} has no message {:?}",
+                A::SERVICE,
+                head.name,
+                reason = Reason::MessageUnreadable
+            );
             return open.awaited.refuse(Refusal::Unavailable(why));
         };
         let cause = open.awaited.cause();
@@ -443,7 +447,8 @@ impl<A: ActorModule> Dispatcher<A> {
                 self.suspend(number, called, reply, true, actor, ctx);
             }
             Ok(Err(why)) => {
-                let refusal = Refusal::Unavailable(format!("{MESSAGE_UNREADABLE}{why}"));
+                let refusal =
+                    Refusal::Unavailable(format!("{reason}{why}", reason = Reason::MessageUnreadable));
                 _ = self.open.borrow_mut().remove(&number).map(|open| open.awaited.refuse(refusal));
             }
         }

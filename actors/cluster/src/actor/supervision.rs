@@ -4,13 +4,14 @@
 use super::dispatcher::{Check, Dispatcher, REPLY_WITHIN};
 use super::{ActorModule, Hosted, OfActor, VnodeHandle};
 use crate::context::actor_health::{ActorRun, End};
-use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
+use crate::partition::vnode::{ActorLink, Actors, Notice, PendingCall, Place, panic_text};
 use crate::request::{CallError, Service};
 use actix::{ActorContext, AsyncContext, Context};
 use futures_util::FutureExt;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::membership::Status;
 use ringwork_core::ids::ReplicaId;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
@@ -307,11 +308,11 @@ async fn live<A: ActorModule>(
     let why = tokio::select! {
         biased;
         ended = AssertUnwindSafe(run).catch_unwind() => match ended {
-            Ok(Ok(())) => format!("{ACTOR_ENDED}stopped by itself"),
-            Ok(Err(why)) => format!("{ACTOR_ENDED}not got its entries: {why}"),
-            Err(payload) => format!("{ACTOR_ENDED}panicked: {}", panic_text(&*payload)),
+            Ok(Ok(())) => format!("{reason}stopped by itself", reason = Reason::ActorEnded),
+            Ok(Err(why)) => format!("{reason}not got its entries: {why}", reason = Reason::ActorEnded),
+            Err(payload) => format!("{reason}panicked: {}", panic_text(&*payload), reason = Reason::ActorEnded),
         },
-        () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
+        () = overdue => format!("{reason}not replied before its vnode ended", reason = Reason::ActorEnded),
     };
 
     let node = dispatcher.node();

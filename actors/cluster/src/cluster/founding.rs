@@ -17,6 +17,7 @@ use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
 use ringwork_net::families;
@@ -129,7 +130,7 @@ pub async fn find_cluster(
         return watch_for_other_clusters(node, ring_manager, seeds).await;
     }
 
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut logged = RefusalLog::default();
     loop {
         let Some(round) = ask_all(&node, &ring_manager, &network, &seeds, &mut logged).await else { return };
@@ -156,8 +157,8 @@ pub async fn find_cluster(
 
         // Before that time is over, the first seed may still create the cluster.
         let left = SILENCE_MAX.saturating_sub(waited);
+        let pause = backoff.next_pause();
         tokio::time::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
-        pause = (pause * 2).min(RETRY_MAX);
     }
 }
 

@@ -13,6 +13,7 @@ use ringwork_core::cluster::membership::{ClusterState, Joiner, Status};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::codec;
@@ -426,7 +427,7 @@ pub async fn announce_address(
         tokio::time::sleep(ALONE_FOR).await;
     }
 
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     for _ in 0..ANNOUNCEMENTS_MAX {
         let view = node.ring.load_full();
         let state = view.state();
@@ -460,8 +461,7 @@ pub async fn announce_address(
             }
         }
 
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 
     tracing::warn!("cannot announce the address of this node to any member; name a member as a seed");

@@ -2,6 +2,7 @@
 
 use crate::context::node_core::NodeCore;
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::internal::capacity::{DiskReport, Fullness, shortfall_after_loss, size_text};
 use ringwork_core::internal::integrity::Scrubbing;
 use ringwork_core::module::store::{KeyspaceId, Space};
@@ -125,7 +126,7 @@ impl NodeCore {
                     if pause == first_pause {
                         tracing::error!(%error, "a change of the cluster waits for room on the disk");
                     }
-                    pause = (pause * 2).min(pause_max);
+                    pause = Backoff::new(pause, pause_max).after(1);
                 }
                 Ok(written) => return written,
                 // The pool is busy.

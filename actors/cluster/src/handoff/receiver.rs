@@ -2,6 +2,7 @@
 //! syncs batches, and reports the result to that state machine. The handoff manager has already accepted the offer
 //! according to core's rule.
 
+use super::driver::{Driver, TransferEnd, go_on, in_turn};
 use super::manager::room::check_room_for_batch;
 use super::manager::{HandoffContext, HandoffManager, ManagerMessage, SILENT_AT_MOST, now_and_then};
 use crate::cluster::ring_manager::RingMessage;
@@ -9,7 +10,7 @@ use crate::context::handoff_monitor::{Direction, End, TransferLine};
 use crate::context::node_core::NodeCore;
 use crate::partition::items::Collecting;
 use crate::partition::switch;
-use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
+use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::handoff::message::ForReceiver;
@@ -26,7 +27,7 @@ use ringwork_platform::post::{Postbox, Posted};
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Clock;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,10 +63,8 @@ pub(crate) struct HandoffReceiver {
     accepted: AcceptedTransfer,
     machine: Receiving,
     out: Option<mpsc::UnboundedSender<ForSender>>,
-    effects: VecDeque<ReceivingEffect>,
-    busy: bool,
+    driver: Driver<ReceivingEffect>,
     open: Open,
-    alarm: Option<SpawnHandle>,
     closed: bool,
 }
 
@@ -97,10 +96,8 @@ impl HandoffReceiver {
                 accepted,
                 machine,
                 out: Some(out),
-                effects: effects.into(),
-                busy: false,
+                driver: Driver::new(effects),
                 open: Rc::default(),
-                alarm: None,
                 closed: false,
             }
         })
@@ -116,82 +113,10 @@ impl HandoffReceiver {
         if effects.iter().any(|effect| matches!(effect, ReceivingEffect::Close(_))) {
             // Batches that wait are no longer merged. If one batch were missing, the record of a later one would claim
             // that it is here.
-            self.effects.retain(|effect| !matches!(effect, ReceivingEffect::Store { .. }));
+            self.driver.effects.retain(|effect| !matches!(effect, ReceivingEffect::Store { .. }));
         }
-        self.effects.extend(effects);
-        self.go_on(ctx);
-    }
-
-    fn go_on(&mut self, ctx: &mut Context<Self>) {
-        while !self.busy && !self.closed {
-            let Some(effect) = self.effects.pop_front() else { break };
-            self.carry_out(effect, ctx);
-        }
-        if self.closed {
-            return;
-        }
-        self.context.node.handoff.show(TransferLine {
-            session: self.accepted.session,
-            direction: Direction::In,
-            kind: self.accepted.record.kind,
-            partition: self.accepted.partition,
-            peer: self.accepted.record.sender,
-            progress: self.machine.progress().clone(),
-        });
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
-        }
-        if let Some(at_ms) = self.machine.wake_at_ms() {
-            let pause = Duration::from_millis(at_ms.saturating_sub(self.now_ms()).max(1));
-            self.alarm = Some(ctx.run_later(pause, |actor, ctx| {
-                actor.alarm = None;
-                actor.on_event(ReceivingEvent::Tick, ctx);
-            }));
-        }
-    }
-
-    fn carry_out(&mut self, effect: ReceivingEffect, ctx: &mut Context<Self>) {
-        debug_assert!(!self.busy, "an effect began before the previous one ended");
-        let context = self.context.clone();
-        let session = self.accepted.session;
-        let partition = self.accepted.partition;
-
-        match effect {
-            ReceivingEffect::Send(says) => {
-                if let Some(out) = &self.out {
-                    let _ = out.send(ForSender { session, says });
-                }
-            }
-            ReceivingEffect::Keep(record) => context.node.generations.keep_inbound(partition, record),
-            ReceivingEffect::Store { batch, record } => {
-                let open = self.open.clone();
-                let into = self.accepted.into;
-                let mine = self.machine.record().clone();
-                let sequence = batch.sequence;
-                self.busy = true;
-
-                let merge =
-                    async move { store(&context, partition, into, &mine, batch, record, &open).await };
-                ctx.spawn(merge.into_actor(self).map(move |merged, actor, ctx| {
-                    actor.busy = false;
-                    match merged {
-                        Ok(()) => actor.sync(sequence, ctx),
-                        Err(why) => actor.on_event(ReceivingEvent::Failed(why), ctx),
-                    }
-                }));
-            }
-            ReceivingEffect::Inherit { possession: ownership, record, .. } => {
-                // The vnode now serves this generation, so the open handles are no longer valid.
-                self.open.borrow_mut().clear();
-                self.busy = true;
-                let inherit = async move { inherit(&context, partition, ownership, &record).await };
-                ctx.spawn(inherit.into_actor(self).map(|taken, actor, ctx| {
-                    actor.busy = false;
-                    actor.on_event(ReceivingEvent::Inherited(taken), ctx);
-                }));
-            }
-            ReceivingEffect::Close(outcome) => self.close(&outcome, ctx),
-        }
+        self.driver.effects.extend(effects);
+        go_on(self, ctx);
     }
 
     /// Syncs what was merged. The next batch is merged meanwhile.
@@ -202,7 +127,7 @@ impl HandoffReceiver {
             Ok(()) => actor.on_event(ReceivingEvent::Stored { sequence, unreadable: 0 }, ctx),
             Err(error) => actor.on_event(ReceivingEvent::Failed(error.to_string()), ctx),
         }));
-        self.go_on(ctx);
+        go_on(self, ctx);
     }
 
     fn close(&mut self, outcome: &ReceivingOutcome, ctx: &mut Context<Self>) {
@@ -224,6 +149,77 @@ impl HandoffReceiver {
         };
         self.manager.post_control(ManagerMessage::ReceiverEnded(session, repaired));
         ctx.stop();
+    }
+}
+
+impl TransferEnd for HandoffReceiver {
+    type Effect = ReceivingEffect;
+
+    fn driver(&mut self) -> &mut Driver<ReceivingEffect> {
+        &mut self.driver
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    fn publish(&self) {
+        if self.closed {
+            return;
+        }
+        self.context.node.handoff.show(TransferLine {
+            session: self.accepted.session,
+            direction: Direction::In,
+            kind: self.accepted.record.kind,
+            partition: self.accepted.partition,
+            peer: self.accepted.record.sender,
+            progress: self.machine.progress().clone(),
+        });
+    }
+
+    fn next_tick_in_ms(&self) -> Option<u64> {
+        Some(self.machine.wake_at_ms()?.saturating_sub(self.now_ms()))
+    }
+
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        self.on_event(ReceivingEvent::Tick, ctx);
+    }
+
+    fn carry_out(&mut self, effect: ReceivingEffect, ctx: &mut Context<Self>) {
+        let context = self.context.clone();
+        let session = self.accepted.session;
+        let partition = self.accepted.partition;
+
+        match effect {
+            ReceivingEffect::Send(says) => {
+                if let Some(out) = &self.out {
+                    let _ = out.send(ForSender { session, says });
+                }
+            }
+            ReceivingEffect::Keep(record) => context.node.generations.keep_inbound(partition, record),
+            ReceivingEffect::Store { batch, record } => {
+                let open = self.open.clone();
+                let into = self.accepted.into;
+                let mine = self.machine.record().clone();
+                let sequence = batch.sequence;
+
+                let merge =
+                    async move { store(&context, partition, into, &mine, batch, record, &open).await };
+                in_turn(self, ctx, merge, move |actor, merged, ctx| match merged {
+                    Ok(()) => actor.sync(sequence, ctx),
+                    Err(why) => actor.on_event(ReceivingEvent::Failed(why), ctx),
+                });
+            }
+            ReceivingEffect::Inherit { possession: ownership, record, .. } => {
+                // The vnode now serves this generation, so the open handles are no longer valid.
+                self.open.borrow_mut().clear();
+                let inherit = async move { inherit(&context, partition, ownership, &record).await };
+                in_turn(self, ctx, inherit, |actor, taken, ctx| {
+                    actor.on_event(ReceivingEvent::Inherited(taken), ctx);
+                });
+            }
+            ReceivingEffect::Close(outcome) => self.close(&outcome, ctx),
+        }
     }
 }
 
@@ -410,7 +406,7 @@ impl Actor for HandoffReceiver {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.go_on(ctx);
+        go_on(self, ctx);
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {

@@ -2,6 +2,7 @@
 //! effects of that state machine one after the other, and reports the results to it. The handoff manager decides when a
 //! transfer is due.
 
+use super::driver::{Driver, TransferEnd, go_on, in_turn};
 use super::manager::{HandoffContext, HandoffManager, ManagerMessage, SILENT_AT_MOST, now_and_then};
 use super::offered;
 use crate::cluster::ring_manager::RingMessage;
@@ -9,7 +10,7 @@ use crate::context::handoff_monitor::{Direction, End, TransferLine};
 use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch::{self, HeldPartition};
 use crate::partition::vnode::{Fetched, moves_owner_rows};
-use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
+use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use ringwork_core::handoff::message::ForReceiver;
 use ringwork_core::handoff::sending::Flip;
 use ringwork_core::handoff::{
@@ -24,7 +25,7 @@ use ringwork_platform::post::{Postbox, Posted};
 use ringwork_platform::spawner::spawn;
 use ringwork_platform::time::Clock;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -51,12 +52,9 @@ pub(crate) struct HandoffSender {
     /// Whether the transfer can still be cancelled. Shared with the manager, which needs it to decide about offers.
     revocable: Arc<AtomicBool>,
     out: Option<mpsc::UnboundedSender<ForReceiver>>,
-    effects: VecDeque<SendingEffect>,
-    /// An effect that takes time is being carried out. The next one has to wait.
-    busy: bool,
+    driver: Driver<SendingEffect>,
     snapshots: Rc<RefCell<BTreeMap<u8, Arc<Snapshot>>>>,
     held: Rc<RefCell<Option<HeldPartition>>>,
-    alarm: Option<SpawnHandle>,
     filter: Option<Filter>,
     outcome: Option<Outcome>,
     /// The reason why there was no connection.
@@ -88,11 +86,9 @@ impl HandoffSender {
             machine: None,
             revocable,
             out: None,
-            effects: VecDeque::new(),
-            busy: false,
+            driver: Driver::new(Vec::new()),
             snapshots: Rc::default(),
             held: Rc::default(),
-            alarm: None,
             filter,
             outcome: None,
             unreachable: None,
@@ -121,14 +117,14 @@ impl HandoffSender {
         spawn(read(reader, plan.session, me));
         let (machine, effects) = Sending::begin(SendingPlan { services, ..plan }, self.now_ms());
         self.machine = Some(machine);
-        self.effects.extend(effects);
-        self.go_on(ctx);
+        self.driver.effects.extend(effects);
+        go_on(self, ctx);
     }
 
     fn on_event(&mut self, event: SendingEvent, ctx: &mut Context<Self>) {
         let now_ms = self.now_ms();
         match &mut self.machine {
-            Some(machine) => self.effects.extend(machine.on(now_ms, event)),
+            Some(machine) => self.driver.effects.extend(machine.on(now_ms, event)),
             // The transfer has not begun, so it can be cancelled at once.
             None => match event {
                 SendingEvent::Cancel(reason) => return self.close(Outcome::Cancelled(reason), ctx),
@@ -138,36 +134,7 @@ impl HandoffSender {
                 _ => return,
             },
         }
-        self.go_on(ctx);
-    }
-
-    /// Carries out the next effects, as far as possible now.
-    fn go_on(&mut self, ctx: &mut Context<Self>) {
-        while !self.busy && self.outcome.is_none() {
-            let Some(effect) = self.effects.pop_front() else { break };
-            self.carry_out(effect, ctx);
-        }
-        let Some(machine) = &self.machine else { return };
-        let mut revocable = machine.is_revocable();
-        if planted(Mutant::IgnoreHeirsOffer) {
-            revocable = true;
-        }
-        self.revocable.store(revocable, Ordering::SeqCst);
-        if self.outcome.is_some() {
-            return;
-        }
-        let wake_at_ms = machine.wake_at_ms();
-        self.show();
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
-        }
-        if let Some(at_ms) = wake_at_ms {
-            let pause = Duration::from_millis(at_ms.saturating_sub(self.now_ms()).max(1));
-            self.alarm = Some(ctx.run_later(pause, |actor, ctx| {
-                actor.alarm = None;
-                actor.on_event(SendingEvent::Tick, ctx);
-            }));
-        }
+        go_on(self, ctx);
     }
 
     fn show(&self) {
@@ -184,107 +151,13 @@ impl HandoffSender {
     }
 
     /// Runs an effect that takes time. Further effects wait for it, and the state machine gets the result.
-    fn in_turn(
-        &mut self,
-        work: impl Future<Output = Option<SendingEvent>> + 'static,
-        ctx: &mut Context<Self>,
-    ) {
-        debug_assert!(!self.busy, "an effect began before the previous one ended");
-        self.busy = true;
-        ctx.spawn(work.into_actor(self).map(|event, actor, ctx| {
-            actor.busy = false;
-            match event {
-                Some(event) => actor.on_event(event, ctx),
-                None => actor.go_on(ctx),
-            }
-        }));
+    fn in_turn(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
+        in_turn(self, ctx, work, Self::on_event);
     }
 
     /// Runs a read in parallel to other effects.
-    fn actor_link(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
+    fn in_parallel(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
         ctx.spawn(work.into_actor(self).map(|event, actor, ctx| actor.on_event(event, ctx)));
-    }
-
-    fn carry_out(&mut self, effect: SendingEffect, ctx: &mut Context<Self>) {
-        let Some(plan) = self.machine.as_ref().map(|machine| machine.plan().clone()) else { return };
-        let context = self.context.clone();
-        let partition = plan.partition;
-        let most = self.context.node.limits.handoff_batch_items_max.max(1);
-
-        match effect {
-            SendingEffect::Send(says) => {
-                if let Some(out) = &self.out {
-                    // If the connection has ended, another event reports that.
-                    let _ = out.send(ForReceiver { session: self.session, says });
-                }
-            }
-            SendingEffect::Seal => {
-                let snapshots = self.snapshots.clone();
-                self.in_turn(async move { Some(seal(&context, &plan, &snapshots).await) }, ctx);
-            }
-            SendingEffect::Mark { outbound, anew } => {
-                let snapshots = self.snapshots.clone();
-                self.in_turn(
-                    async move { Some(mark(&context, outbound, anew, &plan, &snapshots).await) },
-                    ctx,
-                );
-            }
-
-            SendingEffect::Scan { after, items_max, bytes_max } => {
-                let items_max = items_max.min(most);
-                let with_owner_rows = plan.kind == Kind::Ownership && moves_owner_rows(&context.node);
-                let range = ScanRange {
-                    after: None,
-                    items_max,
-                    bytes_max,
-                    filter: self.filter.clone(),
-                    with_owner_rows,
-                };
-                let snapshots = self.snapshots.clone();
-                self.actor_link(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
-            }
-            SendingEffect::Fetch { stream, items_max, bytes_max } => {
-                self.actor_link(
-                    async move { fetch(&context, &plan, stream, items_max.min(most), bytes_max).await },
-                    ctx,
-                );
-            }
-            SendingEffect::Clean { stream, keys } => self.actor_link(
-                async move {
-                    let Some(service) = context.service(&plan, stream) else { return lost_service() };
-                    from_vnode(service.clean(partition, keys).await, |waiting| SendingEvent::Dirty {
-                        stream,
-                        waiting,
-                    })
-                },
-                ctx,
-            ),
-            SendingEffect::Forget => forget(&context, partition),
-
-            SendingEffect::Freeze => {
-                let held = self.held.clone();
-                self.in_turn(async move { Some(freeze(&context, &plan, &held).await) }, ctx);
-            }
-            SendingEffect::Thaw => drop(self.held.borrow_mut().take()),
-            SendingEffect::Flip(outbound) => {
-                let held = self.held.borrow_mut().take();
-                self.in_turn(async move { Some(flip(&context, outbound, held, partition).await) }, ctx);
-            }
-
-            SendingEffect::Drop(generation) => {
-                self.snapshots.borrow_mut().clear();
-                self.in_turn(
-                    async move {
-                        Some(match switch::drop_generation(&context.node, partition, generation).await {
-                            Ok(()) => SendingEvent::Dropped,
-                            Err(why) => SendingEvent::Failed(why),
-                        })
-                    },
-                    ctx,
-                );
-            }
-            SendingEffect::Close(outcome) => self.close(outcome, ctx),
-        }
     }
 
     fn close(&mut self, outcome: Outcome, ctx: &mut Context<Self>) {
@@ -309,6 +182,113 @@ impl HandoffSender {
         self.manager.post_control(ManagerMessage::Sent(self.session, outcome.clone()));
         self.outcome = Some(outcome);
         ctx.stop();
+    }
+}
+
+impl TransferEnd for HandoffSender {
+    type Effect = SendingEffect;
+
+    fn driver(&mut self) -> &mut Driver<SendingEffect> {
+        &mut self.driver
+    }
+
+    fn is_closed(&self) -> bool {
+        self.outcome.is_some()
+    }
+
+    fn publish(&self) {
+        let Some(machine) = &self.machine else { return };
+        self.revocable.store(machine.is_revocable() || planted(Mutant::IgnoreHeirsOffer), Ordering::SeqCst);
+        if !self.is_closed() {
+            self.show();
+        }
+    }
+
+    fn next_tick_in_ms(&self) -> Option<u64> {
+        Some(self.machine.as_ref()?.wake_at_ms()?.saturating_sub(self.now_ms()))
+    }
+
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        self.on_event(SendingEvent::Tick, ctx);
+    }
+
+    fn carry_out(&mut self, effect: SendingEffect, ctx: &mut Context<Self>) {
+        let Some(plan) = self.machine.as_ref().map(|machine| machine.plan().clone()) else { return };
+        let context = self.context.clone();
+        let partition = plan.partition;
+        let most = self.context.node.limits.handoff_batch_items_max.max(1);
+
+        match effect {
+            SendingEffect::Send(says) => {
+                if let Some(out) = &self.out {
+                    // If the connection has ended, another event reports that.
+                    let _ = out.send(ForReceiver { session: self.session, says });
+                }
+            }
+            SendingEffect::Seal => {
+                let snapshots = self.snapshots.clone();
+                self.in_turn(async move { seal(&context, &plan, &snapshots).await }, ctx);
+            }
+            SendingEffect::Mark { outbound, anew } => {
+                let snapshots = self.snapshots.clone();
+                self.in_turn(async move { mark(&context, outbound, anew, &plan, &snapshots).await }, ctx);
+            }
+
+            SendingEffect::Scan { after, items_max, bytes_max } => {
+                let items_max = items_max.min(most);
+                let with_owner_rows = plan.kind == Kind::Ownership && moves_owner_rows(&context.node);
+                let range = ScanRange {
+                    after: None,
+                    items_max,
+                    bytes_max,
+                    filter: self.filter.clone(),
+                    with_owner_rows,
+                };
+                let snapshots = self.snapshots.clone();
+                self.in_parallel(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
+            }
+            SendingEffect::Fetch { stream, items_max, bytes_max } => {
+                self.in_parallel(
+                    async move { fetch(&context, &plan, stream, items_max.min(most), bytes_max).await },
+                    ctx,
+                );
+            }
+            SendingEffect::Clean { stream, keys } => self.in_parallel(
+                async move {
+                    let Some(service) = context.service(&plan, stream) else { return lost_service() };
+                    from_vnode(service.clean(partition, keys).await, |waiting| SendingEvent::Dirty {
+                        stream,
+                        waiting,
+                    })
+                },
+                ctx,
+            ),
+            SendingEffect::Forget => forget(&context, partition),
+
+            SendingEffect::Freeze => {
+                let held = self.held.clone();
+                self.in_turn(async move { freeze(&context, &plan, &held).await }, ctx);
+            }
+            SendingEffect::Thaw => drop(self.held.borrow_mut().take()),
+            SendingEffect::Flip(outbound) => {
+                let held = self.held.borrow_mut().take();
+                self.in_turn(async move { flip(&context, outbound, held, partition).await }, ctx);
+            }
+
+            SendingEffect::Drop(generation) => {
+                self.snapshots.borrow_mut().clear();
+                self.in_turn(
+                    async move {
+                        match switch::drop_generation(&context.node, partition, generation).await {
+                            Ok(()) => SendingEvent::Dropped,
+                            Err(why) => SendingEvent::Failed(why),
+                        }
+                    },
+                    ctx,
+                );
+            }
+            SendingEffect::Close(outcome) => self.close(outcome, ctx),
+        }
     }
 }
 

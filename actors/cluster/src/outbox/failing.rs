@@ -3,7 +3,7 @@
 
 use crate::context::node_core::NodeCore;
 use futures_util::future::join_all;
-use ringwork_core::internal::quarantine::QUARANTINED;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::{Wire, codec};
@@ -172,7 +172,7 @@ pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
 #[doc(hidden)]
 pub async fn retry_quarantined(node: &NodeCore) -> FailingJobs {
     let mut listed = order(node, Order::List).await;
-    listed.jobs.retain(|job| job.error.contains(QUARANTINED));
+    listed.jobs.retain(|job| Reason::Quarantined.is_quoted_in(&job.error));
     if listed.jobs.is_empty() {
         return listed;
     }

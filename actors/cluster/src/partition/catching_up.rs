@@ -11,10 +11,6 @@ use ringwork_core::module::vnode::Vnode;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-/// The reason that such a replica gives. A listing knows by it that waiting will help.
-pub(crate) const CATCHING_UP: &str =
-    "a node has failed, and this replica is still being compared with the others";
-
 /// The replicas of a service that have not been compared since the last failure of a node.
 #[derive(Default)]
 pub struct CatchingUp {

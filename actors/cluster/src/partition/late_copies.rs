@@ -7,6 +7,7 @@ use crate::partition::remote::Ask;
 use crate::partition::service_core::ServiceCore;
 use futures_util::future::join_all;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -224,7 +225,7 @@ impl<V: Vnode> ServiceCore<V> {
                     Attempt::Delivered => {}
                     Attempt::NoTaker => queue.push(LateCopy { due: now + LOOK_INTERVAL * 2, ..copy }),
                     Attempt::Failed => {
-                        let pause = PAUSE_MAX.min(copy.pause * 2);
+                        let pause = Backoff::new(copy.pause, PAUSE_MAX).after(1);
                         queue.push(LateCopy { due: now + copy.pause, pause, ..copy });
                     }
                 }

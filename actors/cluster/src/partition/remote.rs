@@ -12,6 +12,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::internal::Formats;
 use ringwork_core::internal::features::FEATURE_FORMATS;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::internal::versioned;
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::repair::exchange::Question;
@@ -33,10 +34,6 @@ pub use listing::{PageHead, decode_page_head, refuse_page};
 
 /// In place of the version of a request: its formats follow, and then the version.
 const WITH_FORMATS: u16 = 0;
-/// How the text of a failure begins if a replica has answered, but not in a form that this program reads.
-pub(crate) const ANSWER_UNREADABLE: &str = "the answer of a replica cannot be read: ";
-/// How the text of a refusal begins if the program of a replica does not understand a message for its actor.
-pub(crate) const MESSAGE_UNREADABLE: &str = "a replica does not understand the message: ";
 
 /// The task of a request by reference, before it is copied into a [`Task`] or encoded.
 pub(crate) enum Ask<'a, V: Vnode> {
@@ -193,7 +190,7 @@ pub(crate) fn decode_answer<V: Vnode>(bytes: &[u8]) -> VnodeAnswer<V> {
 #[cold]
 fn unreadable<V: Vnode>(why: String) -> VnodeAnswer<V> {
     tracing::warn!(service = V::SERVICE, why, "the answer of a replica cannot be read");
-    VnodeAnswer::Failed(format!("{ANSWER_UNREADABLE}{why}"))
+    VnodeAnswer::Failed(format!("{reason}{why}", reason = Reason::AnswerUnreadable))
 }
 
 fn with_version<T: Wire>(value: &T) -> Result<Blob, WireError> {

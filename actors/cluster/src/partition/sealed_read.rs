@@ -9,15 +9,13 @@ use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::handoff::GenerationId;
 use ringwork_core::ids::{Dot, Partition, ReplicaId};
 use ringwork_core::internal::Horizon;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::vnode::{After, Host, Outcome, Turn, TurnPlace, Vnode};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_platform::locks::locked;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-
-/// The refusal after which a coordinator repeats its read.
-pub(crate) const HINTS_MOVED: &str = "hints have just been moved";
 
 /// Collects the reply of the serving vnode, then reads the sealed generations, and joins all replies.
 struct SealedRead<V: Vnode> {
@@ -94,7 +92,7 @@ fn read_all<V: Vnode>(
             if !still.contains(generation) {
                 // The generation was sent to its holder or merged here after the vnode had replied. Its data may be
                 // missing in all replies, so the read has to be repeated.
-                return Err(HINTS_MOVED.to_owned());
+                return Err(Reason::HintsMoved.to_string());
             }
             if let Some(reply) = read_one(service, partition, *generation, command.clone())? {
                 replies.push(reply);

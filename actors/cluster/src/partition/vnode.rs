@@ -45,7 +45,7 @@ use turn_host::{TurnHost, count_command};
 
 pub use actor::VnodeActor;
 pub(crate) use actor::{Freeze, Route, Stop, Thaw};
-pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place};
+pub(crate) use actor_link::{ActorLink, Actors, Notice, PendingCall, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
 pub(crate) use handoff::{Fetched, HandoffTask, Marking, Retire, encode_item, fold_of, moves_owner_rows};

@@ -18,6 +18,7 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use arc_swap::ArcSwapOption;
 use own_thread::InitThreads;
 use ringwork_core::ids::{Partition, ReplicaId};
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::limits::RING_SIZE_MAX;
 use ringwork_core::module::keyspace::Keyspace;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, OpenTree, StoreError};
@@ -479,7 +480,7 @@ impl<V: Vnode> VnodeMaster<V> {
 fn restart_pause(deaths: u32) -> Duration {
     match deaths {
         0 => Duration::ZERO,
-        n => RESTART_PAUSE_MIN.saturating_mul(1 << (n - 1).min(16)).min(RESTART_PAUSE_MAX),
+        n => Backoff::new(RESTART_PAUSE_MIN, RESTART_PAUSE_MAX).after(n - 1),
     }
 }
 

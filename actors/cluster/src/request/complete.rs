@@ -5,6 +5,7 @@ use super::{KeyRequest, ReadFailure, ReadResult};
 use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::Member;
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
@@ -121,7 +122,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let node = &self.service.0.node;
         let begun = node.clock.moment();
         let within = self.within;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let is_allowed = degraded == Degraded::Allowed || planted(Mutant::HideDegradedRead);
 
         loop {
@@ -134,12 +135,13 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 return Ok(Ok(reply));
             }
 
+            let pause = backoff.next_pause();
             let waited = node.clock.moment().saturating_sub(begun) + pause;
             if waited + pause >= within || is_down && waited >= WAIT_WHILE_DOWN {
                 return Ok(Err(ReadFailure::Refused(Refusal::Incomplete)));
             }
             tokio::time::sleep(pause).await;
-            (self.within, pause) = (within - waited, PAUSE_MAX.min(pause * 2));
+            self.within = within - waited;
         }
     }
 }

@@ -8,7 +8,6 @@ mod majority;
 use super::complete::{wait_after_pause, wait_for_majority};
 use super::{CallError, Service};
 use crate::context::losses;
-use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::listings::Slot;
 use crate::partition::messages::{PageAsk, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
@@ -18,6 +17,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use majority::MajorityPage;
 use ringwork_core::cluster::metadata::features::COMPARED_PAGES;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::limits::LISTING_PAGE_BYTES_MAX;
 use ringwork_core::listing::state::{
     CoverageFailure, ListingOptions, ListingState, PageFailure, PageRequest, Step,
@@ -238,7 +238,7 @@ impl<V: Vnode> Listing<V> {
         let majority_pages = self.majority_pages.get_mut().unwrap_or_else(PoisonError::into_inner);
         let mut pass_on = |state: &mut ListingState<_>, ask, page: PageResult<V>| match (page, &mut self.sums)
         {
-            (Err(PageFailure::Unavailable(why)), _) if why.contains(CATCHING_UP) => {
+            (Err(PageFailure::Unavailable(why)), _) if Reason::CatchingUp.is_quoted_in(why.as_str()) => {
                 state.postponed(now, ask, why)
             }
             (Ok(page), Some(sums)) => {
@@ -252,7 +252,7 @@ impl<V: Vnode> Listing<V> {
         for (ask, answer) in answers {
             let Some(request) = self.asked.remove(&ask) else { continue };
             let page = understand(core, request.partition, answer);
-            if matches!(&page, Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP))
+            if matches!(&page, Err(PageFailure::Unavailable(why)) if Reason::CatchingUp.is_quoted_in(why.as_str()))
                 && core.node.metadata.is_active(COMPARED_PAGES)
                 && let Some(keys) = self.state.widen(ask)
             {

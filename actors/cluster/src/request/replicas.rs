@@ -6,10 +6,10 @@ use super::write::{OnDecline, WriteGather};
 use super::{CallError, Degraded, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::context::losses;
 use crate::partition::messages::ReplyTo;
-use crate::partition::remote::{ANSWER_UNREADABLE, Ask, MESSAGE_UNREADABLE};
-use crate::partition::vnode::ACTOR_ENDED;
+use crate::partition::remote::Ask;
 use futures_util::{Stream, StreamExt, stream};
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::Preflist;
@@ -52,7 +52,10 @@ pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
 /// The same, with the reason why a replica has failed, if that is not a lack of time.
 pub(crate) fn done_or_aborted(verdict: Verdict, failure: Option<String>) -> Result<(), CallError> {
     let is_abort = |why: &String| {
-        [ACTOR_ENDED, ANSWER_UNREADABLE, MESSAGE_UNREADABLE].iter().any(|start| why.starts_with(start))
+        matches!(
+            Reason::of(why),
+            Some(Reason::ActorEnded | Reason::AnswerUnreadable | Reason::MessageUnreadable)
+        )
     };
     match failure.filter(|why| verdict == Verdict::Unknown && is_abort(why)) {
         Some(why) => Err(CallError::Aborted(why)),

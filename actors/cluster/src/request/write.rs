@@ -10,9 +10,10 @@ use super::{MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
 use crate::context::quarantine::CRASH_KNOWN_AFTER;
 use crate::partition::late_copies::FallbackCopy;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
-use crate::partition::remote::{Ask, MESSAGE_UNREADABLE};
+use crate::partition::remote::Ask;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -429,7 +430,9 @@ impl<V: Vnode> WriteGather<V> {
                 (Answer::Done { durable }, None)
             }
             VnodeAnswer::Reply { .. } => (Answer::Done { durable: false }, None),
-            VnodeAnswer::Refused(Refusal::Unavailable(why)) if why.starts_with(MESSAGE_UNREADABLE) => {
+            VnodeAnswer::Refused(Refusal::Unavailable(why))
+                if Reason::of(why.as_str()) == Some(Reason::MessageUnreadable) =>
+            {
                 self.objections().failure = Some(why.clone());
                 (Answer::Refused(Refusal::Unavailable(why)), None)
             }

@@ -8,6 +8,7 @@
 
 use super::message::{CancelReason, Kind, Refusal, SessionId};
 use super::sending::Outcome;
+use crate::backoff::Backoff;
 use crate::cluster::membership::ClusterState;
 use crate::ids::{NodeId, Partition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,7 +121,7 @@ pub struct Schedule {
 
 fn next_pause(before: Option<Pause>, now_ms: u64, spread: u64, is_state_stale: bool) -> Pause {
     let failures = before.map_or(0, |pause| pause.failures);
-    let pause = PAUSE_MS.saturating_mul(1 << failures.min(16)).min(PAUSE_MS_MAX);
+    let pause = Backoff::of_ms(PAUSE_MS, PAUSE_MS_MAX).after_ms(failures);
     let until_ms = now_ms.saturating_add(pause + pause * (spread % SPREAD) / SPREAD / 2);
     Pause { failures: failures.saturating_add(1), until_ms, is_state_stale }
 }

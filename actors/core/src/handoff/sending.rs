@@ -16,6 +16,7 @@ use super::message::{
     Batch, CancelReason, GenerationId, Kind, Offer, Place, Position, ReceiverSays, SenderSays, SessionId,
 };
 use super::progress::{Amount, Progress};
+use crate::backoff::Backoff;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX};
 use crate::mutant::{Mutant, planted};
 use bytes::Bytes;
@@ -533,7 +534,7 @@ impl Sending {
     }
 
     fn postpone_freeze(&mut self, now_ms: u64) -> Vec<SendingEffect> {
-        let pause = FREEZE_PAUSE_MS.saturating_mul(1 << self.freezes.min(16)).min(FREEZE_PAUSE_MS_MAX);
+        let pause = Backoff::of_ms(FREEZE_PAUSE_MS, FREEZE_PAUSE_MS_MAX).after_ms(self.freezes);
         self.freezes = self.freezes.saturating_add(1);
         self.freeze_after_ms = now_ms.saturating_add(pause);
         self.phase = Phase::Streaming;

@@ -17,6 +17,7 @@ mod failure;
 pub use failure::CoverageFailure;
 
 use super::plan::{Holders, Part, Plan, plan};
+use crate::backoff::Backoff;
 use crate::ids::{NodeId, Partition};
 use crate::limits::{
     LISTING_BYTES_MAX, LISTING_PAGE_BYTES_MAX, LISTING_PAGE_BYTES_MIN, LISTING_PAGE_ROWS_MAX,
@@ -575,7 +576,8 @@ impl<R: Row> ListingState<R> {
         if stretch.overloads >= OVERLOADS_MAX {
             return self.fail(now, id, "it has too much to do".to_owned());
         }
-        stretch.rests_until = now + OVERLOAD_PAUSE * (1 << stretch.overloads);
+        stretch.rests_until =
+            now + Backoff::doubling(OVERLOAD_PAUSE, OVERLOADS_MAX.into()).after(stretch.overloads.into());
         stretch.overloads += 1;
         self.change(id, |_| {});
     }

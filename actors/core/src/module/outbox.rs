@@ -5,6 +5,7 @@
 //! Beside the jobs a keyspace has index rows, which are no items: one for each waiting job in the order of their times,
 //! and one for each job that has failed.
 
+use crate::backoff::Backoff;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::limits::{REASON_BYTES_MAX, ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use crate::module::call_id::CallId;
@@ -289,8 +290,7 @@ impl Job {
 
     /// The job after an attempt that has failed.
     pub fn failed(self, now_ms: u64, why: &str) -> Self {
-        let doublings = self.attempts.saturating_sub(1).min(ATTEMPTS_MAX);
-        let pause_ms = (PAUSE_MS_MIN << doublings).min(PAUSE_MS_MAX);
+        let pause_ms = Backoff::of_ms(PAUSE_MS_MIN, PAUSE_MS_MAX).after_ms(self.attempts.saturating_sub(1));
         let due_ms = if self.attempts < ATTEMPTS_MAX { now_ms.saturating_add(pause_ms) } else { u64::MAX };
 
         let error = Some(why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());

@@ -1,13 +1,11 @@
 //! Calls that have ended a node, and which further calls are refused because of them. One report refuses the same
 //! call. Two at one key refuse the method for that key, and reports at three keys refuse it for all.
 
+use crate::reason::Reason;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
-
-/// How each refusal begins. It passes through messages of earlier releases, which have room only for a text.
-pub const QUARANTINED: &str = "quarantined: ";
 
 const REPORTS_THAT_CLOSE_A_KEY: usize = 2;
 const KEYS_THAT_CLOSE_A_METHOD: usize = 3;
@@ -162,7 +160,7 @@ pub fn refusal<'a>(reports: impl Iterator<Item = &'a Report>, call: MethodCall) 
         }
         None => return None,
     };
-    Some(format!("{QUARANTINED}{report}{scope}. See the command 'quarantine list'"))
+    Some(format!("{reason}{report}{scope}. See the command 'quarantine list'", reason = Reason::Quarantined))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 
 use super::exchange::{Ending, NotNow, Repaired, SETTLE_MS, Side};
 use super::root_comparison::RootMatch;
+use crate::backoff::Backoff;
 use crate::ids::{NodeId, Partition};
 use crate::limits::ROOT_COMPARISON_TREES_MAX;
 use crate::ring::RingSize;
@@ -417,7 +418,7 @@ impl Schedule {
             }
             Ending::NotNow(..) | Ending::GaveUp { .. } => {
                 state.failures = state.failures.saturating_add(1);
-                Rest::Of(PAUSE_MS.saturating_mul(1 << state.failures.min(16)).min(PAUSE_MS_MAX))
+                Rest::Of(Backoff::of_ms(PAUSE_MS, PAUSE_MS_MAX).after_ms(state.failures))
             }
         };
 

@@ -5,7 +5,8 @@ mod creating;
 mod hooks;
 mod opening;
 
-use crate::call::protocol::{Fault, Frame, ReplyTo, Request, encoded};
+use crate::call::wire::protocol::{Fault, Frame, ReplyTo, Request, encoded};
+use crate::call::wire::requests::{Greet, MayHaveForgotten, Question, ReadSnapshot};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::group::scan::SharedScan;
@@ -120,10 +121,12 @@ impl Consensus {
         let NodeState { node, caller, creation, snapshots, .. } = &*self.local;
         match request {
             Request::Greet { disk, is_creating } => {
-                reply.send(encoded(&self.greeting(from, disk, is_creating)))
+                reply.send(Greet::answer(&self.greeting(from, disk, is_creating)))
             }
-            Request::MayHaveForgotten => reply.send(encoded(&self.local.may_have_forgotten())),
-            Request::GreetBriefly { disk } => reply.send(encoded(&self.brief_greeting(disk))),
+            Request::MayHaveForgotten => {
+                reply.send(MayHaveForgotten::answer(&self.local.may_have_forgotten()))
+            }
+            Request::GreetBriefly { disk } => reply.send(Greet::answer(&self.brief_greeting(disk))),
             Request::Leader { leader, within, .. } | Request::Scan { leader, within, .. }
                 if leader != node.id =>
             {
@@ -154,7 +157,7 @@ impl Consensus {
             Request::ReadSnapshot { id, group, from, bytes } => {
                 let rows = locked(snapshots).get(&id).and_then(|snapshot| snapshot.rows.get(&group).cloned());
                 let Some(rows) = rows else { return reply.send(Err(Fault::NotLeader)) };
-                let read = move || encoded(&rows.page(&rows::backed_up(from.0), bytes)?);
+                let read = move || ReadSnapshot::answer(&rows.page(&rows::backed_up(from.0), bytes)?);
                 let _ = node.spawner.on_pool(move || reply.send(read()));
             }
         }

@@ -1,8 +1,8 @@
 //! What the threads of one node share about its groups.
 
-use crate::call::caller::Caller;
-use crate::call::method::Kind;
-use crate::call::protocol::{Creation, Lags, Progress};
+use crate::call::api::method::Kind;
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::{Creation, Lags, Progress};
 use crate::group::notices::{Concern, Notices};
 use crate::store::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
 use crate::store::rows::Address;

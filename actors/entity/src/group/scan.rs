@@ -1,7 +1,7 @@
 //! One node's part of a query. Each leader confirms that it still leads, and adds a snapshot of its rows. When the last
 //! one has done so or failed, the snapshots are read on the worker pool.
 
-use crate::call::protocol::{Answer, Fault, ReplyTo, Scan, Scanned, encoded};
+use crate::call::wire::protocol::{Answer, Fault, ReplyTo, Scan, Scanned, encoded};
 use crate::store::disk::{GroupId, Table};
 use crate::store::indexes;
 use crate::store::rows::{self, join};

@@ -7,8 +7,9 @@ mod moving;
 mod preferences;
 mod round;
 
-use crate::call::context::SharedValues;
-use crate::call::protocol::{Fault, Lags, Order, ReplicaStatus, ReplyTo, Task, encoded};
+use crate::call::api::context::SharedValues;
+use crate::call::wire::protocol::{Fault, Lags, Order, ReplicaStatus, ReplyTo, Task};
+use crate::call::wire::requests::{DescribeRows, Question, ReadChecksum, ReadStatus};
 use crate::group::leader::{Background, Completion, Leader};
 use crate::group::node_state::{NodeState, Summary};
 use crate::group::scan::SharedScan;
@@ -271,14 +272,14 @@ impl GroupWorker {
             Event::Completion { group, term, completion } => {
                 let leader = self.groups.get_mut(&group).and_then(|group| group.leader.as_mut());
                 if let Some(leader) =
-                    leader.filter(|it| it.term == term || planted(Mutant::ProposeUnderLaterLeadership))
+                    leader.filter(|it| it.term() == term || planted(Mutant::ProposeUnderLaterLeadership))
                 {
                     leader.complete(completion);
                     self.due.insert(group);
                 }
             }
             Event::Order(group, Order::Status { doubts }, reply) => {
-                reply.send(encoded(&self.status(group, doubts)))
+                reply.send(ReadStatus::answer(&self.status(group, doubts)))
             }
             Event::Order(group, Order::Retire { id, term }, reply) => {
                 self.changes.push((Change::Retire { group, id, term, reply }, permit));
@@ -287,14 +288,14 @@ impl GroupWorker {
                 self.prepare_to_recreate(group, term, reply)
             }
             Event::Order(group, Order::Checksum { id }, reply) => {
-                reply.send(encoded(&self.checksum(group, id)))
+                reply.send(ReadChecksum::answer(&self.checksum(group, id)))
             }
             Event::Order(group, Order::Condemn { generation }, reply) => {
                 self.condemn(group, generation, reply)
             }
             Event::Order(group, Order::Rows, reply) => {
                 let rows = |group: &Group| Some((group.generation()?, group.is_damaged()));
-                reply.send(encoded(&self.groups.get(&group).and_then(rows)))
+                reply.send(DescribeRows::answer(&self.groups.get(&group).and_then(rows)))
             }
             Event::Order(group, Order::Entries { after, through }, reply) => {
                 self.serve_entries(group, after, through, reply)

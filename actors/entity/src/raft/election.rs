@@ -5,6 +5,7 @@ use super::message::{Body, Fitness, Position, ReplicaId};
 use super::{Replica, ReplicaInput};
 use ringwork_core::ids::NodeId;
 use ringwork_core::internal::Draw;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_platform::time::Moment;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -63,7 +64,7 @@ impl Election {
     }
 
     pub(super) fn postpone(&mut self, input: ReplicaInput) {
-        let pause = PAUSE * (1 << self.attempts.min(DOUBLINGS_MAX)) + input.slack;
+        let pause = Backoff::doubling(PAUSE, DOUBLINGS_MAX).after(self.attempts) + input.slack;
         self.campaign_at = Some(input.now + pause + pause * self.draw.below(100) as u32 / 100);
         self.pre_votes.clear();
     }
@@ -93,7 +94,7 @@ impl Replica {
             None => self.election.succeed(),
         }
         for (id, _) in self.config.clone().all().filter(|(_, other)| *other == node) {
-            self.probe(id);
+            super::leading::probe(&mut self.leading, id);
         }
     }
 
@@ -147,7 +148,7 @@ impl Replica {
         self.watch_leader(input);
         self.doubt(input.now);
         // If this replica leads, an append makes the sender follow it again.
-        self.probe(from);
+        super::leading::probe(&mut self.leading, from);
         if self.leader().is_some() || last < self.last() {
             return;
         }

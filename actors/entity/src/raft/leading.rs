@@ -174,19 +174,6 @@ impl Replica {
         self.applied >= ticket.index && self.config.has_majority(has_confirmed)
     }
 
-    /// Sends an append to a follower, even if there is nothing new.
-    pub(super) fn probe(&mut self, id: ReplicaId) {
-        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
-            follower.needs_probe = true;
-        }
-    }
-
-    pub(super) fn note_unfit(&mut self, id: ReplicaId, fitness: Fitness) {
-        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
-            follower.announced_fitness = fitness;
-        }
-    }
-
     fn is_full(&self, id: ReplicaId) -> bool {
         self.follower(id).is_some_and(|follower| follower.fitness == Fitness::Full)
     }
@@ -314,7 +301,7 @@ impl Replica {
         follower.previous == follower.matched
             && (follower.matched..last).contains(&follower.sent_through)
             && lag <= PIPELINED_ENTRIES_MAX
-            && self.bytes_of_last(lag) <= APPEND_BYTES
+            && super::log::bytes_of_last(&self.payloads, lag) <= APPEND_BYTES
     }
 
     fn question_for_confirmation(&self, to: ReplicaId, sequence: u64) -> Message {
@@ -370,5 +357,18 @@ impl Replica {
         let must_copy = follower.must_copy;
         let trim = if must_copy { self.trim.max(self.record.base.index) } else { self.trim };
         Some(Append { term: self.term(), sequence, previous, entries, commit: self.applied, trim, must_copy })
+    }
+}
+
+pub(super) fn note_unfit(leading: &mut Option<Leading>, id: ReplicaId, fitness: Fitness) {
+    if let Some(follower) = leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
+        follower.announced_fitness = fitness;
+    }
+}
+
+/// Sends an append to a follower, even if there is nothing new.
+pub(super) fn probe(leading: &mut Option<Leading>, id: ReplicaId) {
+    if let Some(follower) = leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
+        follower.needs_probe = true;
     }
 }

@@ -37,38 +37,10 @@ impl Payloads {
 }
 
 impl Replica {
-    pub(super) fn named(&self, config: &ClusterConfig) -> Config {
-        let named =
-            |ids: &BTreeSet<noraft::NodeId>| ids.iter().map(|id| (id.get(), self.nodes[&id.get()])).collect();
-        Config {
-            voters: named(&config.voters),
-            new_voters: named(&config.new_voters),
-            learners: named(&config.non_voters),
-        }
-    }
-
-    pub(super) fn numbered(&mut self, config: &Config) -> ClusterConfig {
-        self.nodes.extend(config.all());
-        let ids = |members: &Members| members.keys().map(|id| (*id).into()).collect();
-        ClusterConfig {
-            voters: ids(&config.voters),
-            new_voters: ids(&config.new_voters),
-            non_voters: ids(&config.learners),
-        }
-    }
-
-    fn outline(&mut self, entry: &Entry) -> LogEntry {
-        match entry {
-            Entry::Term(term) => LogEntry::Term((*term).into()),
-            Entry::Config(config) => LogEntry::ClusterConfig(self.numbered(config)),
-            Entry::Rows(_) => LogEntry::Command,
-        }
-    }
-
     pub(super) fn entry(&self, index: u64, read: &dyn Fn(u64) -> Option<Blob>) -> Option<Entry> {
         Some(match self.raft.log().entries().get_entry(index.into())? {
             LogEntry::Term(term) => Entry::Term(term.get()),
-            LogEntry::ClusterConfig(config) => Entry::Config(self.named(&config)),
+            LogEntry::ClusterConfig(config) => Entry::Config(named(&self.nodes, &config)),
             LogEntry::Command => {
                 Entry::Rows(self.payloads.cached.get(&index).cloned().or_else(|| read(index))?)
             }
@@ -84,11 +56,6 @@ impl Replica {
         self.record.base.index + 1..=self.record.base.index + self.payloads.sizes.len() as u64
     }
 
-    /// The size of the last so many entries.
-    pub(super) fn bytes_of_last(&self, entries: u64) -> usize {
-        self.payloads.sizes.iter().rev().take(entries as usize).sum()
-    }
-
     /// All indexes that may be in the store.
     pub(crate) fn stored_indexes(&self) -> impl Iterator<Item = u64> {
         self.indexes().chain(self.output.entries.keys().copied())
@@ -98,15 +65,15 @@ impl Replica {
     pub(super) fn load(&mut self, entries: impl IntoIterator<Item = Entry>) {
         let mut outlines = LogEntries::new(self.record.base.into());
         for (index, entry) in (self.record.base.index + 1..).zip(entries) {
-            outlines.push(self.outline(&entry));
+            outlines.push(outline(&mut self.nodes, &entry));
             self.payloads.push(index, &entry, index <= self.applied);
         }
 
-        let config = self.numbered(&self.record.config.clone());
+        let config = numbered(&mut self.nodes, &self.record.config.clone());
         self.restart(Log::new(config, outlines));
         self.synced = self.last().index;
         self.unsynced.iter_mut().for_each(|round| round.last = 0);
-        self.forget_applied_rounds();
+        super::syncing::forget_applied_rounds(&mut self.unsynced);
     }
 
     pub(super) fn store(&mut self, index: u64, entry: Entry) {
@@ -140,7 +107,7 @@ impl Replica {
         }
         self.synced = self.synced.min(last);
         self.unsynced.iter_mut().for_each(|round| round.last = round.last.min(last));
-        self.config = self.named(self.raft.config());
+        self.config = named(&self.nodes, self.raft.config());
         self.output.needs_sync = true;
     }
 
@@ -150,7 +117,7 @@ impl Replica {
             append = Append { previous: self.last(), entries: Vec::new(), commit: 0, ..append };
         }
 
-        let outlines = append.entries.iter().map(|entry| self.outline(entry));
+        let outlines = append.entries.iter().map(|entry| outline(&mut self.nodes, entry));
         let entries = LogEntries::from_iter(append.previous.into(), outlines);
         // Compare now: `step` adds the entries to the library's log.
         let known = entries.iter_with_positions().take_while(|(at, _)| self.contains((*at).into())).count();
@@ -198,7 +165,7 @@ impl Replica {
     /// The last applied entry, and the members at that time.
     pub(crate) fn applied(&self) -> Option<(Position, Config)> {
         let (position, config) = self.raft.log().get_position_and_config(self.applied.into())?;
-        Some((position.into(), self.named(config)))
+        Some((position.into(), named(&self.nodes, config)))
     }
 
     pub(super) fn is_config_committed(&self) -> bool {
@@ -283,7 +250,7 @@ impl Replica {
             self.payloads.bytes -= self.payloads.sizes.drain(..(trim - base) as usize).sum::<usize>();
             self.output.entries.extend((base + 1..=trim).map(|index| (index, None)));
             self.record.base = position.into();
-            self.record.config = self.named(&config);
+            self.record.config = named(&self.nodes, &config);
             self.record.applied = self.applied_durably;
             self.has_new_record = true;
         }
@@ -326,7 +293,7 @@ impl Replica {
 
         let rows = |(index, entry)| if let Entry::Rows(rows) = entry { Some((index, rows)) } else { None };
         self.payloads.cached.extend(again.into_iter().filter_map(rows));
-        self.forget_applied_rounds();
+        super::syncing::forget_applied_rounds(&mut self.unsynced);
         self.record.generation = Some(generation);
         (self.record.applied, self.applied, self.applied_durably) = (base.index, base.index, base.index);
         self.save();
@@ -368,15 +335,47 @@ impl Replica {
         self.record.needs_copy = false;
         // The log of a torn copy can end before what was applied.
         self.applied = self.applied.min(self.last().index);
-        self.forget_applied_rounds();
+        super::syncing::forget_applied_rounds(&mut self.unsynced);
         self.applied_durably = self.applied_durably.min(self.applied);
         self.record.applied = self.record.applied.min(self.applied);
 
         for entry in [Entry::Term(self.record.term), Entry::Config(alone)] {
-            entries.push(self.outline(&entry));
+            entries.push(outline(&mut self.nodes, &entry));
             self.store(entries.last_position().index.get(), entry);
         }
         self.restart(Log::new(self.raft.log().snapshot_config().clone(), entries));
         self.save();
+    }
+}
+
+/// The size of the last so many entries.
+pub(super) fn bytes_of_last(payloads: &Payloads, entries: u64) -> usize {
+    payloads.sizes.iter().rev().take(entries as usize).sum()
+}
+
+fn outline(nodes: &mut Members, entry: &Entry) -> LogEntry {
+    match entry {
+        Entry::Term(term) => LogEntry::Term((*term).into()),
+        Entry::Config(config) => LogEntry::ClusterConfig(numbered(nodes, config)),
+        Entry::Rows(_) => LogEntry::Command,
+    }
+}
+
+pub(super) fn numbered(nodes: &mut Members, config: &Config) -> ClusterConfig {
+    nodes.extend(config.all());
+    let ids = |members: &Members| members.keys().map(|id| (*id).into()).collect();
+    ClusterConfig {
+        voters: ids(&config.voters),
+        new_voters: ids(&config.new_voters),
+        non_voters: ids(&config.learners),
+    }
+}
+
+pub(super) fn named(nodes: &Members, config: &ClusterConfig) -> Config {
+    let named = |ids: &BTreeSet<noraft::NodeId>| ids.iter().map(|id| (id.get(), nodes[&id.get()])).collect();
+    Config {
+        voters: named(&config.voters),
+        new_voters: named(&config.new_voters),
+        learners: named(&config.non_voters),
     }
 }

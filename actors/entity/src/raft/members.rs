@@ -1,11 +1,13 @@
 //! How a leader moves its group to the intended nodes. It invites them, lets them catch up as learners, and swaps the
 //! voters by joint consensus. It never removes itself: it passes the leadership on, and its successor does that.
 
+use super::leading::Leading;
 use super::leading::RESEND_AFTER;
 use super::message::{Body, Config, Members, ReplicaId};
 use super::{Replica, ReplicaInput};
 use ringwork_core::ids::NodeId;
 use ringwork_platform::time::Moment;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A follower that lacks no more entries has caught up.
@@ -23,15 +25,11 @@ impl Replica {
     pub(crate) fn is_placed(&self, intended: &[NodeId]) -> bool {
         let Config { voters, new_voters, learners } = &self.config;
         voters.len() == intended.len()
-            && intended.iter().all(|node| self.on_node(voters, *node).is_some())
+            && intended.iter().all(|node| on_node(&self.gone, voters, *node).is_some())
             && voters.contains_key(&self.id())
             && new_voters.is_empty()
             && learners.is_empty()
             && self.is_config_committed()
-    }
-
-    fn on_node(&self, members: &Members, node: NodeId) -> Option<ReplicaId> {
-        members.iter().find(|(id, other)| **other == node && !self.gone.contains(id)).map(|(id, _)| *id)
     }
 
     pub(super) fn is_being_removed(&self) -> bool {
@@ -45,12 +43,6 @@ impl Replica {
         matched > 0 && matched + lag_max >= self.last().index && self.answers(id, node, input)
     }
 
-    pub(super) fn note_accepted(&mut self, id: ReplicaId, node: NodeId) {
-        if let Some(leading) = &mut self.leading {
-            leading.accepted.insert(node, id);
-        }
-    }
-
     pub(super) fn change_members(&mut self, input: ReplicaInput) {
         let may_change = self.may_serve() && !self.is_passing_on() && self.config.new_voters.is_empty();
         if self.is_placed(input.intended) || !may_change || !self.is_config_committed() {
@@ -62,10 +54,9 @@ impl Replica {
         let mut lacking = Vec::new();
         for &node in input.intended {
             let accepted = self.leading.as_mut().and_then(|leading| leading.accepted.remove(&node));
-            let learner = self
-                .on_node(&self.config.learners, node)
+            let learner = on_node(&self.gone, &self.config.learners, node)
                 .or(accepted.filter(|id| !self.gone.contains(id) && !self.config.is_voter(*id)));
-            match (self.on_node(&self.config.voters, node), learner) {
+            match (on_node(&self.gone, &self.config.voters, node), learner) {
                 (Some(id), _) => _ = staying.insert(id, node),
                 (None, Some(id)) => _ = learners.insert(id, node),
                 (None, None) => lacking.push(node),
@@ -101,7 +92,7 @@ impl Replica {
     }
 
     fn propose_config(&mut self, config: Config, input: ReplicaInput) {
-        let config = self.numbered(&config);
+        let config = super::log::numbered(&mut self.nodes, &config);
         let position = self.raft.propose_config(config);
         debug_assert!(!position.is_invalid(), "one change at a time");
         self.follow_library(input);
@@ -130,7 +121,7 @@ impl Replica {
         let rank = input.intended.iter().take_while(|node| **node != own).count();
         let candidates = input.intended.iter().chain(voters.values().filter(|_| must_go)).enumerate();
         let candidates = candidates.filter_map(|(place, node)| {
-            let id = self.on_node(voters, *node)?;
+            let id = on_node(&self.gone, voters, *node)?;
             // Until all members tell their fitness, a follower that is only slow or full says that it may not lead.
             let takes_any = input.has_damaged_rows && !input.may_tell_fitness;
             let follower = self.follower(id).filter(|follower| follower.may_lead || takes_any)?;
@@ -176,4 +167,14 @@ impl Replica {
             self.send(id, self.nodes[&id], Body::Campaign { term: self.term() });
         }
     }
+}
+
+pub(super) fn note_accepted(leading: &mut Option<Leading>, id: ReplicaId, node: NodeId) {
+    if let Some(leading) = leading {
+        leading.accepted.insert(node, id);
+    }
+}
+
+fn on_node(gone: &BTreeSet<ReplicaId>, members: &Members, node: NodeId) -> Option<ReplicaId> {
+    members.iter().find(|(id, other)| **other == node && !gone.contains(id)).map(|(id, _)| *id)
 }

@@ -8,6 +8,7 @@ use super::message::{Body, Message, Position, ReplicaId};
 use super::{Replica, ReplicaInput};
 use crate::mutant::{Mutant, planted};
 use ringwork_core::ids::NodeId;
+use std::collections::VecDeque;
 
 /// A round whose sync has not ended.
 pub(super) struct Unsynced {
@@ -69,11 +70,6 @@ impl Replica {
         !self.has_saved_record && self.unsynced.iter().all(|round| !round.has_saved_record)
     }
 
-    /// The rows are replaced, so earlier rounds say nothing about them.
-    pub(super) fn forget_applied_rounds(&mut self) {
-        self.unsynced.iter_mut().for_each(|round| round.applied = 0);
-    }
-
     /// A follower that has acknowledged synced entries of which the library has not heard, and the last of them.
     fn uncounted(&self) -> Option<(ReplicaId, u64)> {
         // A leader that commits its own removal may stop before the others know of it. They could then need its vote,
@@ -115,4 +111,9 @@ impl Replica {
         };
         self.step(&reply, input);
     }
+}
+
+/// The rows are replaced, so earlier rounds say nothing about them.
+pub(super) fn forget_applied_rounds(unsynced: &mut VecDeque<Unsynced>) {
+    unsynced.iter_mut().for_each(|round| round.applied = 0);
 }

@@ -1,8 +1,9 @@
 //! The routes for operators.
 
-use crate::call::inspect::{ElementPage, WantedElements};
-use crate::call::method::{DELETE, HIDDEN, SET};
-use crate::call::protocol::{ArchiveTask, Lags};
+use crate::call::api::inspect::{ElementPage, WantedElements};
+use crate::call::api::method::{DELETE, HIDDEN, SET};
+use crate::call::wire::protocol::Lags;
+use crate::call::wire::requests::ReadLags;
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::node_state::NodeState;
@@ -15,7 +16,6 @@ use crate::store::rows::{Address, KEY_BYTES_MAX, STATE};
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-pub(crate) use ringwork_cli::operate::entities::repair::{DELETE_KEY, KEY, SET_KEY, STATE_JSON_BYTES_MAX};
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::input::{self, Query};
@@ -32,6 +32,16 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// It shows users' data, so it needs the permission for backups.
+pub(crate) const KEY: &str = "/admin/backup/entities/key";
+/// This route and the next two change users' data, so they need the permission for restores.
+pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
+/// Deletes a key.
+pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
+/// Replaces or deletes an element.
+pub(crate) const ELEMENT: &str = "/admin/restore/entities/element";
+/// A state as JSON can have the elements of its collections, so this is 16 times the limit of a stored one.
+pub(crate) const STATE_JSON_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(crate) const STATUS: &str = "/admin/entities";
 pub(crate) const RECOVER: &str = "/admin/entities/recover";
 pub(crate) const REINDEX: &str = "/admin/entities/reindex";
@@ -171,7 +181,7 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
             "this node has no groups yet; it gets them at the first call, or as a member of a cluster";
         consensus.obstacle(local.node.ring.load().state()).unwrap_or_else(|| usual.to_owned())
     });
-    let lags = tokio::time::timeout(LAGS_WITHIN, local.caller.ask(0, ArchiveTask::Lags.into_task()));
+    let lags = tokio::time::timeout(LAGS_WITHIN, local.caller.ask(0, ReadLags {}));
     let lags = async { lags.await.ok().and_then(Result::ok).unwrap_or_default() };
     let (groups, indexes, migrations, lags) = match waits_for {
         None => {
@@ -421,7 +431,7 @@ async fn restore(
         Err(EntityError::Conflict) => Err(Problem::conflict("has-entities", why)),
         // A restore does not undo `entities close`, so the command must not report that the entities serve.
         Ok(()) if finishes => {
-            let lags = caller.ask::<Lags>(0, ArchiveTask::Lags.into_task());
+            let lags = caller.ask(0, ReadLags {});
             let lags = tokio::time::timeout(LAGS_WITHIN, lags).await.ok().and_then(Result::ok);
             Ok(Json(RestoreAnswer { closed: lags.map(|lags| lags.closed), entities }))
         }

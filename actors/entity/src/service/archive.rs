@@ -1,8 +1,9 @@
 //! The routes for `backup --follow`, for restores from its archive, and for the repair of keys.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::method::PUT;
-use crate::call::protocol::{ArchiveTask, Call, Identity, Replacement, Staged, Task};
+use crate::call::api::method::PUT;
+use crate::call::routing::caller::{Caller, WITHIN};
+use crate::call::wire::protocol::{Call, Identity, Replacement, Staged};
+use crate::call::wire::requests::{Close, ReplaceKey, Stage, StopArchive};
 use crate::error::EntityError;
 use crate::group::operate::archive;
 use crate::group::operate::backup::at_all;
@@ -143,7 +144,7 @@ async fn step(
 
 async fn stop(state: Data<AppState>, request: HttpRequest, payload: Payload) -> Result<Json<Value>, Problem> {
     changes::nothing(&state, &request, payload).await?;
-    at_all(&caller(&state)?, ArchiveTask::Stop.into_task()).await?;
+    at_all(&caller(&state)?, StopArchive {}).await?;
     Ok(Json(json!({})))
 }
 
@@ -154,7 +155,7 @@ async fn close(
 ) -> Result<Json<Value>, Problem> {
     let CloseOrder { closed } = changes::needed(&state, &request, payload, r#"{"closed": true}"#).await?;
     caller(&state)?.require_archive()?;
-    at_all(&caller(&state)?, ArchiveTask::Close(closed).into_task()).await.map_err(partly)?;
+    at_all(&caller(&state)?, Close { is_closed: closed }).await.map_err(partly)?;
     Ok(Json(json!({})))
 }
 
@@ -211,12 +212,12 @@ async fn repair(
         staged.elements.iter().try_for_each(|(key, _)| {
             EntityError::limit("bytes in the key of a map", key.len(), KEY_BYTES_MAX)
         })?;
-        local.caller.run(group_of(&staged.address)?, ArchiveTask::Stage(staged).into_task(), WITHIN).await?;
+        local.caller.ask(group_of(&staged.address)?, Stage { staged }).await?;
     }
 
     let Some((address, id, replacement)) = replacement else { return Ok(Json(false)) };
     let (group, arguments) = (group_of(&address)?, codec::encode(&replacement).map_err(EntityError::from)?);
     let call =
         Call::new(address, PUT.to_owned(), arguments.into(), Identity::Once(format!("{PUT} {id}"), [0; 20]));
-    Ok(Json(local.caller.ask(group, Task::Call(call.of_operator(user.name()))).await?))
+    Ok(Json(local.caller.ask(group, ReplaceKey { call: call.of_operator(user.name()) }).await?))
 }

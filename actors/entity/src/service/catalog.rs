@@ -1,6 +1,6 @@
 //! What a program's entities have opened to guests.
 
-use crate::call::method::Allow;
+use crate::call::api::method::Allow;
 use crate::group::node_state::NodeState;
 use crate::service::parts;
 use crate::service::routes::{MethodRoute, OpenMethod, Registered, Schema, names, path};

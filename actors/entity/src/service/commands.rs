@@ -1,16 +1,17 @@
 //! The command `entities`.
 
+mod call;
+mod history;
 mod migrations;
+mod repair;
+mod runs;
 
-use crate::call::inspect::ElementPage;
+use crate::call::api::inspect::ElementPage;
 use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
 use crate::service::admin::{self, EntityStatus};
 use crate::service::parts::check;
-use ringwork_cli::operate::entities::repair::{
-    ElementArguments, RepairArguments, given_json, repair, repair_element,
-};
-use ringwork_cli::operate::entities::{call, history, runs, understood};
+use repair::{ElementArguments, RepairArguments, given_json, repair, repair_element};
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
@@ -331,4 +332,10 @@ async fn recover(yes: bool, node: NodeArguments, output: &mut dyn Write) -> Resu
         () => "nothing was changed; add --yes to do it. Their last calls may be lost",
     };
     write_line(output, result)
+}
+
+/// Reads the answer of a node.
+fn understood<T: serde::de::DeserializeOwned>(answer: serde_json::Value) -> Result<T, CliError> {
+    serde_json::from_value(answer)
+        .map_err(|error| CliError::Failed(format!("the answer cannot be read: {error}")))
 }

@@ -1,6 +1,7 @@
 //! The routes for the history of a key, and for the list of the runs that have ended.
 
-use crate::call::protocol::{Read, RunSearch};
+use crate::call::wire::protocol::RunSearch;
+use crate::call::wire::requests::ReadHistory;
 use crate::group::operate::history::ended_runs;
 use crate::service::admin::{address_in, consensus, entity_in, of_a_read};
 use crate::store::history::{index_at, run_of};
@@ -34,7 +35,7 @@ async fn show(state: Data<AppState>, request: HttpRequest) -> Result<Json<KeyHis
     let caller = &consensus.local.caller;
     caller.require_history().map_err(of_a_read)?;
     let group = caller.layout().await.map_err(of_a_read)?.group_of(&address);
-    caller.read(group, Read::History(address)).await.map(Json).map_err(of_a_read)
+    caller.ask(group, ReadHistory { address }).await.map(Json).map_err(of_a_read)
 }
 
 fn search_in(query: &Query, entity: &str) -> Result<RunSearch, Problem> {

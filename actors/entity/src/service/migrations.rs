@@ -1,16 +1,16 @@
 //! The routes by which operators migrate an entity, and repair single elements.
 
-use crate::call::inspect::ElementRepair;
-use crate::call::method::{Kind, REPAIR_ELEMENT};
+use crate::call::api::inspect::ElementRepair;
+use crate::call::api::method::{Kind, REPAIR_ELEMENT};
 use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::operate::keys;
 use crate::group::operate::migrations::{self, Migration};
+use crate::service::admin::ELEMENT;
 use crate::service::admin::{STATE_JSON_BYTES_MAX, address_in, consensus, entity_in, of_a_read};
 use crate::store::rows::KEY_BYTES_MAX;
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
-use ringwork_cli::operate::entities::repair::ELEMENT;
 use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, text};

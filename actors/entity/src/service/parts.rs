@@ -6,13 +6,13 @@ mod feed;
 mod lines;
 mod repair;
 
-use crate::call::method::Kind;
+use crate::call::api::method::Kind;
 use crate::store::disk::parse;
 use crate::store::item::Item;
 use crate::store::rows::{Address, COLLECTIONS, Collections, ELEMENT, STATE, join, of_keys};
 use crate::store::rows::{JOB, QUEUED};
 use bytes::Bytes;
-use ringwork_cli::operate::backup::extract::{Extract, Reader, Selection, SnapshotRules};
+use ringwork_backup::extract::{Extract, Reader, Selection, SnapshotRules};
 use ringwork_platform::locks::locked;
 use ringwork_server::command::client::CliError;
 use std::collections::btree_map::Entry;

@@ -1,8 +1,8 @@
 //! `GET /NAME/{key}/events`, as server-sent events or as a WebSocket. The next events are fetched only when the client
 //! has taken the last ones, so a slow client uses no more memory than a fast one.
 
-use crate::call::client::Key;
-use crate::call::following::{Event, Follower};
+use crate::call::api::client::Key;
+use crate::call::api::following::{Event, Follower};
 use crate::error::EntityError;
 use actix_http::ws::{CloseCode, CloseReason, OpCode};
 use actix_web::http::header::UPGRADE;

@@ -1,8 +1,8 @@
 //! How a program adds entities to its node.
 
-use crate::call::client::Entities;
-use crate::call::entity::Entity;
-use crate::call::method::{Kind, Method};
+use crate::call::api::client::Entities;
+use crate::call::api::entity::Entity;
+use crate::call::api::method::{Kind, Method};
 use crate::error::EntityError;
 use crate::group::consensus::{Consensus, Registry};
 use crate::group::operate::status;
@@ -59,7 +59,7 @@ pub(crate) fn kind_of<E: Registered>() -> Kind {
         events: Method::events(&E::EVENTS.0),
         migrate: Method::migrate::<E>(),
         repair_element: Method::repair_element::<E>(),
-        examine: crate::call::method::maintenance::examine::<E>,
+        examine: crate::call::api::method::maintenance::examine::<E>,
         presence: E::PRESENCE,
         workflows: E::WORKFLOWS,
         type_id: TypeId::of::<E>(),

@@ -3,11 +3,11 @@
 pub(crate) mod index;
 pub(crate) mod plain;
 
-use crate::call::client::{Entities, Key, Request, WITHIN_MAX};
-use crate::call::encoding::{self, arguments_as_written};
-use crate::call::entity::Entity;
-use crate::call::flow::Workflow;
-use crate::call::method::{Allow, Handle, Method, TellPresence};
+use crate::call::api::client::{Entities, Key, Request, WITHIN_MAX};
+use crate::call::api::entity::Entity;
+use crate::call::api::flow::Workflow;
+use crate::call::api::method::{Allow, Handle, Method, TellPresence};
+use crate::call::wire::encoding::{self, arguments_as_written};
 use crate::error::EntityError;
 use crate::service::admin;
 use crate::store::rows::KEY_BYTES_MAX;
@@ -190,7 +190,7 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
         add_methods(config, entity, E::ROUTES);
         for route in E::INDEX_ROUTES {
             let find = move |entities: Entities<E>, state: Data<AppState>, request: HttpRequest| async move {
-                let selection = crate::call::query::query::<E, (), ()>(&entities, Some(route.index)).0;
+                let selection = crate::call::api::query::query::<E, (), ()>(&entities, Some(route.index)).0;
                 route.answer(selection, &state, &request).await
             };
             config.service(only_get(&format!("/{entity}/{}", route.index.name), web::get().to(find)));

@@ -1,6 +1,7 @@
 //! The routes with which operators list, retry and cancel the runs of workflows.
 
-use crate::call::protocol::{Control, Task};
+use crate::call::wire::protocol::Control;
+use crate::call::wire::requests::ControlRun;
 use crate::error::EntityError;
 use crate::group::operate::keys;
 use crate::service::admin::{consensus, entity_in, of_a_read};
@@ -101,7 +102,7 @@ async fn control(
     let run = runs.iter().find(|run| run.name == name).ok_or_else(missing)?;
 
     let is_found: bool = caller
-        .ask(caller.layout().await?.group_of(&address), Task::ControlRun(address, run.id, order))
+        .ask(caller.layout().await?.group_of(&address), ControlRun { address, run: run.id, control: order })
         .await?;
     if is_found { Ok(Json(json!({}))) } else { Err(missing()) }
 }

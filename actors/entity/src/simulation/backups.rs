@@ -46,7 +46,7 @@ fn restored(rows: &Rows) -> Result<Restored, EntityError> {
             _ => None,
         };
         if *row == address.state() {
-            found.push((address.key().to_owned(), crate::call::state::shown(value)));
+            found.push((address.key().to_owned(), crate::call::api::state::shown(value)));
         } else if let Some(job) = job
             && let Some(action) = job.action().filter(|action| {
                 !job.is_timer() && !action.name.starts_with(crate::store::runs::EFFECT_PREFIX)
@@ -54,13 +54,13 @@ fn restored(rows: &Rows) -> Result<Restored, EntityError> {
             && let to = Address::new(&action.service, &action.key)?
             && !rows.contains_key(&to.message_receipt(job.id()))
         {
-            found.push((to.key().to_owned(), crate::call::state::shown(&action.body)));
+            found.push((to.key().to_owned(), crate::call::api::state::shown(&action.body)));
         }
     }
     Ok(found)
 }
 
-impl<E: crate::call::entity::Entity> Client<E> {
+impl<E: crate::call::api::entity::Entity> Client<E> {
     async fn snapshot(&self) -> Result<Rows, EntityError> {
         let local = Consensus::of(&self.entities.caller.node).ok_or(EntityError::Unknown)?.local.clone();
         let (id, mut rows) = (backup::snapshot(&local).await?, Rows::new());

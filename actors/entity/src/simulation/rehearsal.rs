@@ -2,17 +2,17 @@
 
 use super::upgrade::Rollout;
 use super::{Client, run_with_faults};
-use crate::call::encoding::encode;
-use crate::call::entity::Value;
-use crate::call::flow::host::STEP_STUBS;
+use crate::call::api::entity::Value;
+use crate::call::api::flow::host::STEP_STUBS;
+use crate::call::wire::encoding::encode;
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::group::operate::backup;
 use crate::service::routes::Registered;
 use crate::store::rows::{AT_ONCE, Address, CALL_RECEIPT, join};
 use bytes::Bytes;
-use ringwork_cli::operate::backup::extract::{Extract, Selection};
-use ringwork_cli::operate::backup::storage::StorageArguments;
+use ringwork_backup::extract::{Extract, Selection};
+use ringwork_backup::storage::StorageArguments;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::node::NodeBuilder;

@@ -350,7 +350,7 @@ impl<'a> PlainAdmission<'a> {
 
         let said =
             if let Answer::Response(response) = answer { response.headers().get(OUTCOME) } else { None };
-        let outcome = outcome_with(status, || said.is_some_and(|said| said == "unknown"));
+        let outcome = outcome_with(status, || said.is_some_and(|value| value == "unknown"));
         let took = state.core.clock.moment().saturating_sub(self.begun);
         state.modules.traffic.note_other(routes.module(), request.method.as_str(), outcome, took);
         self.span.end(request.method.as_str(), || Some(routes.route(request)), status);

@@ -9,7 +9,7 @@ use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderName, RETRY_AFTER, UPGR
 use actix_web::{HttpResponse, ResponseError, web};
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::request::{CallError, ReadFailure, WriteResult};
-use ringwork_core::internal::quarantine::QUARANTINED;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::{ImpossibleQuorum, Refusal, Verdict};
 use serde_json::{Map, Value, json};
@@ -24,7 +24,7 @@ const RETRY_AFTER_SECONDS: u8 = 1;
 /// The `WWW-Authenticate` challenge.
 const REALM: &str = "Basic realm=\"ringwork\", charset=\"UTF-8\"";
 /// The suffix of the message for a refused write. It is removed for reads.
-const NOTHING_WRITTEN: &str = "; nothing was written";
+const NOTHING_WRITTEN: Reason = Reason::NothingWritten;
 /// The maximum number of characters of client input to quote in a response.
 const QUOTED_CHARACTERS_MAX: usize = 200;
 
@@ -167,7 +167,10 @@ impl Problem {
     /// 404: operator routes are served at another address.
     #[doc(hidden)]
     pub fn at_operators_address() -> Self {
-        let detail = "operator routes are served at another address of this node, http.operators_address";
+        let detail = format!(
+            "operator routes are served at another address of this node, http.{}",
+            Reason::OperatorsAddress
+        );
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
 
@@ -241,7 +244,7 @@ impl Problem {
     /// 408: the body did not come in time.
     #[doc(hidden)]
     pub fn slow_body() -> Self {
-        let detail = "the request's body did not arrive in time; nothing was written";
+        let detail = format!("the request's body did not arrive in time{NOTHING_WRITTEN}");
         Self::new(StatusCode::REQUEST_TIMEOUT, "body-timeout", "The body is too slow", detail)
     }
 
@@ -271,7 +274,7 @@ impl Problem {
     pub fn refused(refusal: &Refusal) -> Self {
         let code = match refusal {
             // It stays until an operator acts, so there is no Retry-After.
-            Refusal::Unavailable(why) if why.starts_with(QUARANTINED) => {
+            Refusal::Unavailable(why) if Reason::of(why) == Some(Reason::Quarantined) => {
                 let detail = format!("{why}{NOTHING_WRITTEN}");
                 return Self::new(StatusCode::SERVICE_UNAVAILABLE, "quarantined", "Refused", detail);
             }
@@ -333,9 +336,7 @@ impl Problem {
     /// Adapts the message for a read by removing "nothing was written".
     #[doc(hidden)]
     pub fn of_a_read(mut self) -> Self {
-        if let Some(kept) = self.detail.strip_suffix(NOTHING_WRITTEN).map(str::len) {
-            self.detail.truncate(kept);
-        }
+        self.detail.truncate(Reason::NothingWritten.taken_off(&self.detail).len());
         self
     }
 

@@ -8,6 +8,7 @@ use crate::store::{BucketsFailure, ChangeFailure, JobFailure, KvFailure};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::problem::{OUTCOME, Problem, quoted};
@@ -125,7 +126,7 @@ impl Fault {
             self.text.insert_str(0, "request timed out; ");
         }
         if writes && self.outcome == Outcome::Refused {
-            self.text.push_str("; nothing was written");
+            self.text.push_str(Reason::NothingWritten.phrase());
         }
         self
     }

@@ -3,6 +3,7 @@
 use super::files::{Part, Syntax, open};
 use super::{AddArguments, change, checked, warning_in};
 use awc::http::Method;
+use ringwork_core::internal::reason::{at_line, line_of};
 use ringwork_server::command::client::{CliError, percent_encode};
 use std::io::{IsTerminal, Write};
 
@@ -31,10 +32,9 @@ impl Batch {
 
     /// An error of the node, with the line of the file in place of that of the body.
     fn located(&self, error: &str) -> Option<String> {
-        let (line, why) = error.strip_prefix("line ")?.split_once(": ")?;
-        let line: usize = line.parse().ok()?;
+        let (line, why) = line_of(error)?;
         let (in_body, in_file) = self.lines.iter().rfind(|(in_body, _)| *in_body <= line)?;
-        Some(format!("line {}: {why}", in_file + line - in_body))
+        Some(at_line(in_file + line - in_body, why))
     }
 }
 

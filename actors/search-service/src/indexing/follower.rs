@@ -14,6 +14,7 @@ use ringwork_cluster::request::Service;
 use ringwork_cluster::request::feed::{FeedState, item_in};
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::internal::capacity::Fullness;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
@@ -202,7 +203,7 @@ impl<S: Source> Follower<S> {
         self.start_again();
 
         // The first attempts follow quickly, because each one asks for more of the ballast.
-        let pause = GATHER.saturating_mul(1 << self.rounds_without_room.min(16)).min(NO_ROOM_PAUSE_MAX);
+        let pause = Backoff::new(GATHER, NO_ROOM_PAUSE_MAX).after(self.rounds_without_room);
         let ends = self.core.clock.moment() + pause;
         self.rounds_without_room = self.rounds_without_room.saturating_add(1);
         let was_full = self.core.disk_fullness() >= Fullness::Full;

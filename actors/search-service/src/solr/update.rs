@@ -26,6 +26,7 @@ use actix_web::web::Payload;
 use bytes::Bytes;
 use encoding_rs::{Encoding, UTF_8};
 use extract::Upload;
+use ringwork_core::internal::reason::at_line;
 use ringwork_http::front::numbers::with_all_digits;
 use ringwork_http::front::{Problem, input};
 use ringwork_platform::randomness::Randomness;
@@ -273,7 +274,7 @@ fn in_utf8(bytes: Bytes, announced: &str) -> Result<Bytes, Problem> {
             let line = Some(memchr::memchr_iter(b'\n', before).count() + 1).filter(|_| encoding == UTF_8);
             let why = format!(
                 "{}the body is not {}; name its encoding, as in text/csv; charset=windows-1252",
-                line.map(|line| format!("line {line}: ")).unwrap_or_default(),
+                line.map(|line| at_line(line, "")).unwrap_or_default(),
                 encoding.name()
             );
             Err(Problem::bad_request("bad-body", why))

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::reason::Reason;
 use ringwork_net::certificates;
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -19,6 +20,17 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Deserializes a response. This can fail if the node runs another release.
+pub fn understood<T: serde::de::DeserializeOwned>(answer: &Value, url: &str) -> Result<T, CliError> {
+    T::deserialize(answer).map_err(|error| {
+        CliError::Failed(format!(
+            "{url} sent a response that this release does not understand ({}); is it a node of the same \
+             release? --json shows the raw response",
+            explanation(&error.to_string())
+        ))
+    })
+}
 
 #[cfg(test)]
 mod tests;
@@ -594,8 +606,8 @@ impl NodeClient {
         let advice = match status {
             // Riak's routes use 503 for both rejected writes and unknown outcomes; this header distinguishes them.
             503 if answer.header("x-ringwork-outcome") == Some("unknown") => String::new(),
-            429 | 503 if answer.reading || said.contains("nothing was written") => format!("; {again}"),
-            429 | 503 => format!("; nothing was written, {again}"),
+            429 | 503 if answer.reading || Reason::NothingWritten.is_quoted_in(&said) => format!("; {again}"),
+            429 | 503 => format!("{}, {again}", Reason::NothingWritten),
             504 if code.as_deref() == Some("deadline") => {
                 format!("; it may still take effect, `{PROGRAM} cluster status` shows whether it did")
             }

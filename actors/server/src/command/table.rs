@@ -91,6 +91,16 @@ pub fn in_words(number: usize) -> String {
     WORDS.get(number).map_or_else(|| number.to_string(), |word| (*word).to_owned())
 }
 
+/// Maximum number of members listed by name in one line.
+const NAMED_MAX: usize = 8;
+
+/// Joins up to `NAMED_MAX` names and counts the rest.
+pub fn named(names: &[String]) -> String {
+    let shown: Vec<&str> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
+    let rest = names.len().saturating_sub(NAMED_MAX);
+    if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

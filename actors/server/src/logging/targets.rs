@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 /// Each name with the module path that it stands for. A name can stand for several.
-const NAMES: [(&str, &str); 15] = [
+const NAMES: [(&str, &str); 16] = [
     ("ringwork_runtime::platform", "ringwork_platform"),
     ("ringwork_runtime::net", "ringwork_net"),
     ("ringwork_runtime::storage", "ringwork_store"),
@@ -13,17 +13,19 @@ const NAMES: [(&str, &str); 15] = [
     ("ringwork_node", "ringwork_http"),
     ("ringwork_node", "ringwork_server"),
     ("ringwork_node", "ringwork_cli"),
+    ("ringwork_node::operate::backup", "ringwork_backup"),
     ("ringwork_entity::host", "ringwork_entity::group::worker"),
     ("ringwork_entity::local", "ringwork_entity::group::node_state"),
     ("ringwork_entity::hosting", "ringwork_entity::service::registration"),
     ("ringwork_entity", "ringwork_entity::store"),
-    ("ringwork_entity", "ringwork_entity::call"),
+    ("ringwork_entity", "ringwork_entity::call::api"),
     ("ringwork_entity", "ringwork_entity::group"),
     ("ringwork_entity", "ringwork_entity::service"),
 ];
 
 /// The crates of ringwork, each without the prefix `ringwork_`.
-const OWN_CRATES: [&str; 22] = [
+const OWN_CRATES: [&str; 23] = [
+    "backup",
     "bench",
     "chat",
     "chat_service",

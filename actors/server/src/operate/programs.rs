@@ -1,6 +1,8 @@
 //! `GET /admin/programs`: which members run which version of a user's program. It asks the members, so it is apart
 //! from the routes of status, which answer at once.
 
+pub mod screen;
+
 use super::overview::{Report, reports_of_members};
 use crate::modules::ProgramIdentity;
 use actix_web::{HttpRequest, HttpResponse, web};

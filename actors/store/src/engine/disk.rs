@@ -14,6 +14,7 @@ use super::workers::{Workers, flush_each};
 use super::writer::Writer;
 use lsm_tree::AbstractTree;
 use ringwork_core::internal::integrity::{Integrity, Scrubbing};
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::store::{
     AfterCommit, HeldBack, KeyspaceId, OpenTree, Space, Store, StoreError, TreeSlot, Write,
 };
@@ -304,8 +305,9 @@ fn open_error(directory: &Path, error: &fjall::Error) -> StoreError {
 pub(crate) fn way_out(directory: &Path) -> String {
     let data = directory.parent().unwrap_or(directory).display().to_string();
     let store = directory.display().to_string();
+    let way_out = Reason::WayOut;
     format!(
-        "Way out: restore {data} from a backup; or, when other nodes hold replicas of this node's data, move {store} \
+        "{way_out}: restore {data} from a backup; or, when other nodes hold replicas of this node's data, move {store} \
          away and start the node with --rebuild, which fetches its data from them"
     )
 }

@@ -12,6 +12,7 @@ use super::journal::{self, Front, is_zeros, numbered_files};
 use super::replay::{self, Expectation};
 use crate::engine::disk::way_out;
 use ringwork_core::ids::Boot;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::store::StoreError;
 use ringwork_platform::ballast::{self, START_BYTES, Volume};
 use ringwork_platform::files::{FileError, io_error};
@@ -295,7 +296,7 @@ pub fn with_rescue(error: StoreError, rescue: Option<&JournalRescue>) -> StoreEr
     let (StoreError::Damaged(text), Some(rescue)) = (&error, rescue) else { return error };
     let store = rescue.store().display().to_string();
     let mut text = text.replace("the journal is damaged", &format!("the journal in {store} is damaged"));
-    if !text.contains("Way out") {
+    if !Reason::WayOut.is_quoted_in(&text) {
         text = format!("{text}. {}", way_out(rescue.store()));
     }
     text.push_str(&format!(

@@ -2,10 +2,7 @@
 
 use ringwork_cluster::cluster::administration::{Availability, ClusterStatus, MemberStatus};
 use ringwork_core::internal::advice::PROGRAM;
-use ringwork_server::command::table::{Align, Table, counted, percent};
-
-/// Maximum number of members listed by name in one line.
-const NAMED_MAX: usize = 8;
+use ringwork_server::command::table::{Align, Table, counted, named, percent};
 
 /// A member's availability as a word.
 pub(crate) fn availability(available: Availability) -> &'static str {
@@ -41,13 +38,6 @@ pub(crate) fn members_table(members: &[MemberStatus]) -> Table {
         ]);
     }
     table
-}
-
-/// Joins up to `NAMED_MAX` names and counts the rest.
-pub(crate) fn named(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
-    let rest = names.len().saturating_sub(NAMED_MAX);
-    if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
 }
 
 /// Describes whether all members have the latest cluster state.

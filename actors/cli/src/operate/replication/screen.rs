@@ -1,6 +1,7 @@
 //! The status of links as text.
 
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::reason::Reason;
 use ringwork_replication::status::{LinkStatus, ReplicationStatus};
 use ringwork_server::command::client::{CliError, printable, write_line};
 use ringwork_server::command::table::{Align, Table, bytes};
@@ -57,7 +58,8 @@ fn write_link(name: &str, link: &LinkStatus, now_ms: u64, output: &mut dyn Write
     table.write(output)?;
 
     lines.extend(warnings(link).iter().map(|warning| format!("warning: {warning}")));
-    if link.warnings.is_empty() && link.definitions.iter().flatten().any(|line| !line.ends_with("only there"))
+    if link.warnings.is_empty()
+        && link.definitions.iter().flatten().any(|line| Reason::of(line) != Some(Reason::OnlyThere))
     {
         lines.push(format!(
             "'{PROGRAM} replication copy-definitions {name} --replace' gives the target this cluster's"

@@ -11,6 +11,7 @@ use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
 use actix::Handler;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::limits::REASON_BYTES_MAX;
 use ringwork_core::module::keyspace::KeyspaceHost;
 use ringwork_core::module::outbox::Delivery;
@@ -25,8 +26,6 @@ use std::sync::{Arc, Mutex, Weak};
 
 /// How many times changes follow a partition that has moved.
 const FORWARDS_MAX: u8 = 3;
-/// How the text of a failure begins if the actor has ended during the call. Coordinators look for it.
-pub(crate) const ACTOR_ENDED: &str = "the actor has ";
 
 /// What a service needs of its actors. It gets this from [`Vnode::actors`] when it starts.
 pub(crate) struct Actors<V: Vnode> {
@@ -168,7 +167,7 @@ impl<V: Vnode> PendingCall<V> {
 
     /// The actor has ended while it had the request.
     pub(crate) fn abort(self, why: &str) {
-        debug_assert!(why.starts_with(ACTOR_ENDED));
+        debug_assert_eq!(Reason::of(why), Some(Reason::ActorEnded));
         self.reply.answer(VnodeAnswer::Failed(why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned()));
     }
 

@@ -3,8 +3,8 @@
 
 use super::{RunningVnode, panic_text, take};
 use crate::context::losses;
-use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::{PageAsk, ReplyTo, VnodeAnswer};
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::keyspace::Sequence;
 use ringwork_core::module::page::read_page;
 use ringwork_core::module::question::Question;
@@ -31,7 +31,7 @@ impl<V: Vnode> RunningVnode<V> {
             return reply.answer(VnodeAnswer::Refused(refusal));
         }
         if !reply.is_compared && ask.question.waits_for_repair() && service.is_catching_up(partition) {
-            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(CATCHING_UP.to_owned())));
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(Reason::CatchingUp.to_string())));
         }
 
         let Some(state) = &self.state else { return };

@@ -3,11 +3,12 @@
 //! are late or fail, and tries again while a write is on its way.
 
 use super::{PageResult, RowOf, ask_page, understand};
-use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::ReplyTo;
 use crate::partition::service_core::ServiceCore;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::internal::backoff::Backoff;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::listing::agreement::{agreed, witnesses};
 use ringwork_core::listing::plan::Part;
 use ringwork_core::listing::state::{LATE_AFTER, PageFailure, PageRequest};
@@ -51,7 +52,7 @@ impl<V: Vnode> MajorityPage<V> {
             match self.ask_all(&parts, &failed, late_after).await {
                 Ok(pages) => match agreed(pages, self.majority(), &self.request.bounds) {
                     Some(page) => return Ok(page),
-                    None => tokio::time::sleep(PAUSE * (1 << attempt)).await,
+                    None => tokio::time::sleep(Backoff::doubling(PAUSE, ATTEMPTS_MAX).after(attempt)).await,
                 },
                 Err(Obstacle::Overloaded) => return Err(PageFailure::Overloaded),
                 Err(Obstacle::Failed(partitions)) => failed.extend(partitions),
@@ -62,7 +63,7 @@ impl<V: Vnode> MajorityPage<V> {
                 }
             }
         }
-        Err(PageFailure::Unavailable(CATCHING_UP.to_owned()))
+        Err(PageFailure::Unavailable(Reason::CatchingUp.to_string()))
     }
 
     fn majority(&self) -> usize {

@@ -97,7 +97,7 @@ impl ClusterState {
                 Err(ChangeRefusal::new("removed", format!("{name} was removed from this cluster")))
             }
             Some(_) => {
-                self.refuse_name_taken(joiner)?;
+                refuse_name_taken(self, joiner)?;
                 self.introduce(joiner.node, name, &joiner.address);
                 Ok(())
             }
@@ -130,7 +130,7 @@ impl ClusterState {
             }
             // The node did not get the reply to its join, or was restarted meanwhile.
             Some(_) if self.held_by(joiner.node).next().is_none() => {
-                self.refuse_name_taken(joiner)?;
+                refuse_name_taken(self, joiner)?;
                 self.introduce(joiner.node, &joiner.name, &joiner.address);
                 if self.status(joiner.node) == Some(Status::Joining) {
                     self.staging.stage(joiner.node, ChangeKind::Join, ChangeDetail::Nothing, writer);
@@ -140,7 +140,7 @@ impl ClusterState {
             None => {}
             // A member that lost its data but kept its id, and returns to its partitions.
             Some(_) if joiner.rebuilds => {
-                self.refuse_name_taken(joiner)?;
+                refuse_name_taken(self, joiner)?;
                 self.introduce(joiner.node, &joiner.name, &joiner.address);
                 return Ok(());
             }
@@ -155,7 +155,7 @@ impl ClusterState {
             }
         }
 
-        self.refuse_name_taken(joiner)?;
+        refuse_name_taken(self, joiner)?;
         let joining = self.members().filter(|(_, member)| member.status() == Status::Joining).count();
         if joining >= JOINING_MAX {
             return Err(ChangeRefusal::new(
@@ -176,22 +176,6 @@ impl ClusterState {
         self.merge_member(joiner.node, &member);
         self.staging.stage(joiner.node, ChangeKind::Join, ChangeDetail::Nothing, writer);
         Ok(())
-    }
-
-    fn refuse_name_taken(&self, joiner: &Joiner) -> Result<(), ChangeRefusal> {
-        let named =
-            |(node, member): &(NodeId, &Member)| *node != joiner.node && *member.name.value() == joiner.name;
-        match self.members().find(named) {
-            Some((node, _)) => Err(ChangeRefusal::new(
-                "name-taken",
-                format!(
-                    "another member ({node}) is named {}: start the joining node with another --name. If it is that \
-                     member, mount its data directory, or see docs/failures.md",
-                    joiner.name
-                ),
-            )),
-            None => Ok(()),
-        }
     }
 
     /// Stages the join of this node again if a commit at another member began a new epoch without it, so that a join
@@ -229,7 +213,7 @@ impl ClusterState {
                 ),
             ));
         }
-        self.stage_in_accord(node, ChangeKind::Leave, ChangeDetail::Nothing, writer)
+        super::replacement::stage_in_accord(self, node, ChangeKind::Leave, ChangeDetail::Nothing, writer)
     }
 
     /// Stages a member's new location.
@@ -381,5 +365,21 @@ impl ClusterState {
     /// Updates this node's report. Returns whether it is new.
     pub fn report(&mut self, me: NodeId, report: Report) -> bool {
         self.merge_report(me, &report)
+    }
+}
+
+fn refuse_name_taken(state: &ClusterState, joiner: &Joiner) -> Result<(), ChangeRefusal> {
+    let named =
+        |(node, member): &(NodeId, &Member)| *node != joiner.node && *member.name.value() == joiner.name;
+    match state.members().find(named) {
+        Some((node, _)) => Err(ChangeRefusal::new(
+            "name-taken",
+            format!(
+                "another member ({node}) is named {}: start the joining node with another --name. If it is that \
+                 member, mount its data directory, or see docs/failures.md",
+                joiner.name
+            ),
+        )),
+        None => Ok(()),
     }
 }

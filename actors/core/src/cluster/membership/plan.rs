@@ -76,8 +76,8 @@ impl ClusterState {
             ));
         }
 
-        let replacements = self.staged_replacements()?;
-        let statuses = self.statuses_afterwards(&replacements);
+        let replacements = super::replacement::staged_replacements(self)?;
+        let statuses = statuses_afterwards(self, &replacements);
         let mut locations: BTreeMap<NodeId, Option<String>> =
             self.members().map(|(node, member)| (node, member.location.value().clone())).collect();
         let mut changes = Vec::new();
@@ -89,8 +89,8 @@ impl ClusterState {
             changes.push((*node, *kind, register.value().clone()));
         }
 
-        self.refuse_same_names(&statuses)?;
-        let placement = self.placement_afterwards(&replacements, &statuses, &locations, copies)?;
+        refuse_same_names(self, &statuses)?;
+        let placement = placement_afterwards(self, &replacements, &statuses, &locations, copies)?;
         let moves = self
             .size
             .partitions()
@@ -99,178 +99,10 @@ impl ClusterState {
             .map(|(partition, (before, after))| (partition, *before, *after))
             .collect();
 
-        let forced = self.forced_by(&statuses, &placement.owners);
-        let digest = self.plan_digest(&statuses, &locations, &replacements, &placement.owners, &forced);
+        let forced = super::replacement::forced_by(self, &statuses, &placement.owners);
+        let digest = plan_digest(self, &statuses, &locations, &replacements, &placement.owners, &forced);
         let epoch = self.target.key().epoch.saturating_add(1);
         Ok(Plan { digest, epoch, changes, statuses, locations, claim: placement, moves, forced })
-    }
-
-    fn statuses_afterwards(&self, replacements: &BTreeMap<NodeId, NodeId>) -> BTreeMap<NodeId, Status> {
-        let mut statuses: BTreeMap<NodeId, Status> =
-            self.members().map(|(node, member)| (node, member.status())).collect();
-        for (node, kind) in self.staging.changes.keys() {
-            let Some(status) = statuses.get_mut(node) else { continue };
-            match kind {
-                ChangeKind::Join if *status == Status::Joining => *status = Status::Valid,
-                // Sorts after `Join`: a node that is to join and to leave never holds anything.
-                ChangeKind::Leave | ChangeKind::Replace => {
-                    let held = self.held_by(*node).next().is_some();
-                    *status = if let Status::Down(_) = *status {
-                        Status::Down(Before::Leaving)
-                    } else if self.status(*node) == Some(Status::Joining) && !held {
-                        Status::Removed
-                    } else {
-                        Status::Leaving
-                    };
-                }
-                ChangeKind::ForceReplace | ChangeKind::ForceRemove => *status = Status::Removed,
-                ChangeKind::Join | ChangeKind::Location | ChangeKind::Rebalance => {}
-            }
-        }
-        // A replacement becomes a member, whether its join is staged or was cleared.
-        for new in replacements.values() {
-            statuses.insert(*new, Status::Valid);
-        }
-        statuses
-    }
-
-    /// The new owners. A replacement gets all partitions of the node that it replaces, and no others move unless
-    /// another staged change requires a placement.
-    fn placement_afterwards(
-        &self,
-        replacements: &BTreeMap<NodeId, NodeId>,
-        statuses: &BTreeMap<NodeId, Status>,
-        locations: &BTreeMap<NodeId, Option<String>>,
-        copies: usize,
-    ) -> Result<PlacementResult, ChangeRefusal> {
-        let nodes: Vec<PlacementNode> = statuses
-            .iter()
-            .filter(|(_, status)| status.can_own())
-            .map(|(node, _)| PlacementNode { node: *node, location: locations.get(node).cloned().flatten() })
-            .collect();
-        let places: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
-        let target_n = TARGET_N.max(copies);
-        let location_n = target_n.min(places.len()).clamp(1, LOCATION_N_MAX);
-
-        let before = self.target.owners();
-        let owners: Vec<NodeId> =
-            before.iter().map(|owner| replacements.get(owner).copied().unwrap_or(*owner)).collect();
-        // A target that another claimant has committed meanwhile may name nodes that are removed in this plan.
-        let all_own = owners.iter().all(|owner| statuses.get(owner).is_some_and(|status| status.can_own()));
-        if all_own && !self.is_placement_staged(replacements) {
-            let moved = before.iter().zip(&owners).filter(|(before, after)| before != after).count();
-            let violations = check(self.size, &owners, &nodes, target_n, location_n);
-            let balance = (violations.owned_min, violations.owned_max);
-            return Ok(PlacementResult {
-                owners,
-                moved,
-                moves_bound: moved,
-                violations,
-                balance,
-                exhausted: false,
-            });
-        }
-
-        let refused = |error: PlacementError| ChangeRefusal::new("no-claim", error.to_string());
-        let present: Vec<Option<NodeId>> = owners.into_iter().map(Some).collect();
-        let request = PlacementRequest {
-            size: self.size,
-            owners: &present,
-            nodes: &nodes,
-            target_n,
-            location_n,
-            steps_max: STEPS_DEFAULT,
-        };
-        let growth = if replacements.is_empty() && copies < TARGET_N { first_growth(&request) } else { None };
-        let mut placement = growth.map_or_else(|| place(&request), Ok).map_err(refused)?;
-
-        let goes_round = self.go_round_down_members(&mut placement.owners, statuses, copies);
-        if goes_round {
-            placement.violations = check(self.size, &placement.owners, &nodes, target_n, location_n);
-        }
-
-        if !replacements.is_empty() || goes_round {
-            // Counted from the current target, not from the target with replacements applied.
-            let present: Vec<Option<NodeId>> = before.iter().copied().map(Some).collect();
-            placement.moves_bound =
-                moves_bound(&PlacementRequest { owners: &present, ..request }).map_err(refused)?;
-            placement.moved =
-                before.iter().zip(&placement.owners).filter(|(before, after)| before != after).count();
-        }
-        Ok(placement)
-    }
-
-    /// Whether a staged change requires a placement, which replacements alone do not.
-    pub(super) fn is_placement_staged(&self, replacements: &BTreeMap<NodeId, NodeId>) -> bool {
-        let takes_part = |node: &NodeId| {
-            replacements.contains_key(node) || replacements.values().any(|replacement| replacement == node)
-        };
-        self.staging.changes.keys().any(|(node, kind)| match kind {
-            ChangeKind::Replace | ChangeKind::ForceReplace => false,
-            ChangeKind::Join | ChangeKind::Location => !takes_part(node),
-            ChangeKind::Leave | ChangeKind::Rebalance | ChangeKind::ForceRemove => true,
-        })
-    }
-
-    fn refuse_same_names(&self, statuses: &BTreeMap<NodeId, Status>) -> Result<(), ChangeRefusal> {
-        let mut names = BTreeSet::new();
-        for (node, member) in self.members() {
-            let stays = statuses.get(&node) != Some(&Status::Removed);
-            if stays && !names.insert(member.name.value()) {
-                return Err(ChangeRefusal::new(
-                    "name-taken",
-                    format!(
-                        "two members are named {}: restart one of them with another --name, then plan again",
-                        member.name.value()
-                    ),
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    fn plan_digest(
-        &self,
-        statuses: &BTreeMap<NodeId, Status>,
-        locations: &BTreeMap<NodeId, Option<String>>,
-        replacements: &BTreeMap<NodeId, NodeId>,
-        owners: &[NodeId],
-        forced: &[Forced],
-    ) -> PlanDigest {
-        let mut hasher = Sha1::new();
-        let mut text = |part: &[u8]| {
-            // The length prefix keeps the boundaries between parts unambiguous.
-            hasher.update((part.len() as u64).to_be_bytes());
-            hasher.update(part);
-        };
-
-        text(&self.target.key().digest);
-        for (node, status) in statuses {
-            text(&node.0);
-            text(format!("{status:?}").as_bytes());
-        }
-        for (node, location) in locations {
-            text(&node.0);
-            text(location.as_deref().unwrap_or_default().as_bytes());
-        }
-        for (old, new) in replacements {
-            text(b"replaced");
-            text(&old.0);
-            text(&new.0);
-        }
-
-        for owner in owners {
-            text(&owner.0);
-        }
-        for Forced { partition, from, possession: ownership } in forced {
-            text(b"forced");
-            text(&partition.0.to_be_bytes());
-            text(&from.0);
-            text(&ownership.fence.to_be_bytes());
-            text(&ownership.holder.0);
-        }
-
-        hasher.finalize().into()
     }
 
     /// Records that this plan was shown.
@@ -316,6 +148,177 @@ impl ClusterState {
         self.staging = Staging::after_commit(plan.epoch);
         Ok(())
     }
+}
+
+fn plan_digest(
+    state: &ClusterState,
+    statuses: &BTreeMap<NodeId, Status>,
+    locations: &BTreeMap<NodeId, Option<String>>,
+    replacements: &BTreeMap<NodeId, NodeId>,
+    owners: &[NodeId],
+    forced: &[Forced],
+) -> PlanDigest {
+    let mut hasher = Sha1::new();
+    let mut text = |part: &[u8]| {
+        // The length prefix keeps the boundaries between parts unambiguous.
+        hasher.update((part.len() as u64).to_be_bytes());
+        hasher.update(part);
+    };
+
+    text(&state.target.key().digest);
+    for (node, status) in statuses {
+        text(&node.0);
+        text(format!("{status:?}").as_bytes());
+    }
+    for (node, location) in locations {
+        text(&node.0);
+        text(location.as_deref().unwrap_or_default().as_bytes());
+    }
+    for (old, new) in replacements {
+        text(b"replaced");
+        text(&old.0);
+        text(&new.0);
+    }
+
+    for owner in owners {
+        text(&owner.0);
+    }
+    for Forced { partition, from, possession: ownership } in forced {
+        text(b"forced");
+        text(&partition.0.to_be_bytes());
+        text(&from.0);
+        text(&ownership.fence.to_be_bytes());
+        text(&ownership.holder.0);
+    }
+
+    hasher.finalize().into()
+}
+
+fn refuse_same_names(state: &ClusterState, statuses: &BTreeMap<NodeId, Status>) -> Result<(), ChangeRefusal> {
+    let mut names = BTreeSet::new();
+    for (node, member) in state.members() {
+        let stays = statuses.get(&node) != Some(&Status::Removed);
+        if stays && !names.insert(member.name.value()) {
+            return Err(ChangeRefusal::new(
+                "name-taken",
+                format!(
+                    "two members are named {}: restart one of them with another --name, then plan again",
+                    member.name.value()
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a staged change requires a placement, which replacements alone do not.
+pub(super) fn is_placement_staged(state: &ClusterState, replacements: &BTreeMap<NodeId, NodeId>) -> bool {
+    let takes_part = |node: &NodeId| {
+        replacements.contains_key(node) || replacements.values().any(|replacement| replacement == node)
+    };
+    state.staging.changes.keys().any(|(node, kind)| match kind {
+        ChangeKind::Replace | ChangeKind::ForceReplace => false,
+        ChangeKind::Join | ChangeKind::Location => !takes_part(node),
+        ChangeKind::Leave | ChangeKind::Rebalance | ChangeKind::ForceRemove => true,
+    })
+}
+
+/// The new owners. A replacement gets all partitions of the node that it replaces, and no others move unless
+/// another staged change requires a placement.
+fn placement_afterwards(
+    state: &ClusterState,
+    replacements: &BTreeMap<NodeId, NodeId>,
+    statuses: &BTreeMap<NodeId, Status>,
+    locations: &BTreeMap<NodeId, Option<String>>,
+    copies: usize,
+) -> Result<PlacementResult, ChangeRefusal> {
+    let nodes: Vec<PlacementNode> = statuses
+        .iter()
+        .filter(|(_, status)| status.can_own())
+        .map(|(node, _)| PlacementNode { node: *node, location: locations.get(node).cloned().flatten() })
+        .collect();
+    let places: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
+    let target_n = TARGET_N.max(copies);
+    let location_n = target_n.min(places.len()).clamp(1, LOCATION_N_MAX);
+
+    let before = state.target.owners();
+    let owners: Vec<NodeId> =
+        before.iter().map(|owner| replacements.get(owner).copied().unwrap_or(*owner)).collect();
+    // A target that another claimant has committed meanwhile may name nodes that are removed in this plan.
+    let all_own = owners.iter().all(|owner| statuses.get(owner).is_some_and(|status| status.can_own()));
+    if all_own && !is_placement_staged(state, replacements) {
+        let moved = before.iter().zip(&owners).filter(|(before, after)| before != after).count();
+        let violations = check(state.size, &owners, &nodes, target_n, location_n);
+        let balance = (violations.owned_min, violations.owned_max);
+        return Ok(PlacementResult {
+            owners,
+            moved,
+            moves_bound: moved,
+            violations,
+            balance,
+            exhausted: false,
+        });
+    }
+
+    let refused = |error: PlacementError| ChangeRefusal::new("no-claim", error.to_string());
+    let present: Vec<Option<NodeId>> = owners.into_iter().map(Some).collect();
+    let request = PlacementRequest {
+        size: state.size,
+        owners: &present,
+        nodes: &nodes,
+        target_n,
+        location_n,
+        steps_max: STEPS_DEFAULT,
+    };
+    let growth = if replacements.is_empty() && copies < TARGET_N { first_growth(&request) } else { None };
+    let mut placement = growth.map_or_else(|| place(&request), Ok).map_err(refused)?;
+
+    let goes_round = super::revision::go_round_down_members(state, &mut placement.owners, statuses, copies);
+    if goes_round {
+        placement.violations = check(state.size, &placement.owners, &nodes, target_n, location_n);
+    }
+
+    if !replacements.is_empty() || goes_round {
+        // Counted from the current target, not from the target with replacements applied.
+        let present: Vec<Option<NodeId>> = before.iter().copied().map(Some).collect();
+        placement.moves_bound =
+            moves_bound(&PlacementRequest { owners: &present, ..request }).map_err(refused)?;
+        placement.moved =
+            before.iter().zip(&placement.owners).filter(|(before, after)| before != after).count();
+    }
+    Ok(placement)
+}
+
+fn statuses_afterwards(
+    state: &ClusterState,
+    replacements: &BTreeMap<NodeId, NodeId>,
+) -> BTreeMap<NodeId, Status> {
+    let mut statuses: BTreeMap<NodeId, Status> =
+        state.members().map(|(node, member)| (node, member.status())).collect();
+    for (node, kind) in state.staging.changes.keys() {
+        let Some(status) = statuses.get_mut(node) else { continue };
+        match kind {
+            ChangeKind::Join if *status == Status::Joining => *status = Status::Valid,
+            // Sorts after `Join`: a node that is to join and to leave never holds anything.
+            ChangeKind::Leave | ChangeKind::Replace => {
+                let held = state.held_by(*node).next().is_some();
+                *status = if let Status::Down(_) = *status {
+                    Status::Down(Before::Leaving)
+                } else if state.status(*node) == Some(Status::Joining) && !held {
+                    Status::Removed
+                } else {
+                    Status::Leaving
+                };
+            }
+            ChangeKind::ForceReplace | ChangeKind::ForceRemove => *status = Status::Removed,
+            ChangeKind::Join | ChangeKind::Location | ChangeKind::Rebalance => {}
+        }
+    }
+    // A replacement becomes a member, whether its join is staged or was cleared.
+    for new in replacements.values() {
+        statuses.insert(*new, Status::Valid);
+    }
+    statuses
 }
 
 fn set_status_and_location(node: NodeId, member: &mut Member, plan: &Plan, writer: NodeId) {

@@ -26,8 +26,8 @@ pub struct Forced {
 impl ClusterState {
     /// Stages that `old` hands over everything to `new` and ends.
     pub fn stage_replace(&mut self, old: NodeId, new: NodeId, writer: NodeId) -> Result<(), ChangeRefusal> {
-        self.check_replacement(old, new, ChangeKind::Replace)?;
-        self.stage_in_accord(old, ChangeKind::Replace, ChangeDetail::By(new), writer)
+        check_replacement(self, old, new, ChangeKind::Replace)?;
+        stage_in_accord(self, old, ChangeKind::Replace, ChangeDetail::By(new), writer)
     }
 
     /// Stages that `old`, which is down and whose data counts as lost, is removed and replaced by `new`.
@@ -37,188 +37,14 @@ impl ClusterState {
         new: NodeId,
         writer: NodeId,
     ) -> Result<(), ChangeRefusal> {
-        self.check_replacement(old, new, ChangeKind::ForceReplace)?;
-        self.stage_in_accord(old, ChangeKind::ForceReplace, ChangeDetail::By(new), writer)
+        check_replacement(self, old, new, ChangeKind::ForceReplace)?;
+        stage_in_accord(self, old, ChangeKind::ForceReplace, ChangeDetail::By(new), writer)
     }
 
     /// Stages that a node which is down and whose data counts as lost is removed.
     pub fn stage_force_remove(&mut self, node: NodeId, writer: NodeId) -> Result<(), ChangeRefusal> {
-        self.check_force_remove(node)?;
-        self.stage_in_accord(node, ChangeKind::ForceRemove, ChangeDetail::Nothing, writer)
-    }
-
-    fn refuse_no_member(&self, node: NodeId) -> Result<(), ChangeRefusal> {
-        match self.status(node) {
-            None | Some(Status::Removed) => {
-                let detail = format!("{} is no member of this cluster", self.name_of(node));
-                Err(ChangeRefusal::new("not-a-member", detail))
-            }
-            Some(_) => Ok(()),
-        }
-    }
-
-    fn check_force_remove(&self, node: NodeId) -> Result<(), ChangeRefusal> {
-        self.refuse_no_member(node)?;
-        if self.members().any(|(other, member)| other != node && member.status().can_own()) {
-            return Ok(());
-        }
-        Err(ChangeRefusal::new(
-            "only-member",
-            format!(
-                "{} is the only member that can hold anything: nobody would be left to hold its partitions",
-                self.name_of(node)
-            ),
-        ))
-    }
-
-    fn check_replacement(&self, old: NodeId, new: NodeId, kind: ChangeKind) -> Result<(), ChangeRefusal> {
-        let name = self.name_of(old);
-        let other = self.name_of(new);
-        if old == new {
-            return Err(ChangeRefusal::new(
-                "bad-request",
-                format!(
-                    "{name} cannot take its own place: name the node that is to go, then the one that comes"
-                ),
-            ));
-        }
-
-        self.refuse_no_member(old)?;
-        self.refuse_no_member(new)?;
-        match self.status(old) {
-            Some(Status::Joining | Status::Down(Before::Joining)) => {
-                return Err(ChangeRefusal::new(
-                    "still-joining",
-                    format!(
-                        "{name} only waits to join and has no place to give: '{PROGRAM} cluster leave {name}' \
-                         removes it, and {other} can join by itself"
-                    ),
-                ));
-            }
-            Some(Status::Leaving | Status::Exiting | Status::Down(Before::Leaving)) => {
-                return Err(ChangeRefusal::new(
-                    "already-leaving",
-                    format!(
-                        "{name} is leaving already, and its partitions were given to others. If it does not come \
-                         back to pass them on: '{PROGRAM} cluster force-remove {name}'"
-                    ),
-                ));
-            }
-            _ => {}
-        }
-
-        let held = self.held_by(new).count();
-        let assigned = self.target.owners().iter().filter(|owner| **owner == new).count();
-        let stands = matches!(self.status(new), Some(Status::Joining | Status::Valid));
-        if stands && held == 0 && assigned == 0 {
-            return Ok(());
-        }
-
-        let why = if stands {
-            format!("it holds {held} partitions and is to hold {assigned}")
-        } else {
-            format!("it is {}", self.status(new).map_or("unknown", Status::word))
-        };
-        Err(ChangeRefusal::new(
-            "not-a-replacement",
-            format!(
-                "{other} cannot take the place of {name}: {why}. Who takes a place waits to join, or is a valid \
-                 member without partitions: start a new node with this cluster as its seed, then '{PROGRAM} cluster \
-                 {} {name} NEW' with its name",
-                kind.word()
-            ),
-        ))
-    }
-
-    /// Stages a change, or refuses it without any effect if it contradicts a staged one.
-    pub(super) fn stage_in_accord(
-        &mut self,
-        node: NodeId,
-        kind: ChangeKind,
-        detail: ChangeDetail,
-        writer: NodeId,
-    ) -> Result<(), ChangeRefusal> {
-        let before = self.staging.changes.get(&(node, kind)).map(|register| register.value());
-        if let Some(other) = before.filter(|before| **before != detail) {
-            let staged = self.as_typed(node, kind, other);
-            let wanted = self.as_typed(node, kind, &detail);
-            return Err(contradiction(&staged, &wanted));
-        }
-        let mut staging = self.staging.clone();
-        staging.stage(node, kind, detail, writer);
-        self.refuse_contradictions(&staging)?;
-        self.staging = staging;
-        Ok(())
-    }
-
-    /// Refuses changes of which only one can be carried out. Staging already refuses them, but changes that were staged
-    /// at two members at once can come together in a merge.
-    pub(super) fn refuse_contradictions(&self, staging: &Staging) -> Result<(), ChangeRefusal> {
-        let mut concerned: BTreeMap<NodeId, String> = BTreeMap::new();
-        let ending = staging.changes.iter().filter(|((_, kind), _)| kind.ends_membership());
-        for ((node, kind), register) in ending {
-            let typed = self.as_typed(*node, *kind, register.value());
-            let by = match register.value() {
-                ChangeDetail::By(other) => Some(*other),
-                _ => None,
-            };
-            for node in [Some(*node), by].into_iter().flatten() {
-                if let Some(staged) = concerned.insert(node, typed.clone()) {
-                    return Err(contradiction(&staged, &typed));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn as_typed(&self, node: NodeId, kind: ChangeKind, detail: &ChangeDetail) -> String {
-        let word = kind.word();
-        let name = self.name_of(node);
-        match detail {
-            ChangeDetail::By(other) => format!("{word} {name} {}", self.name_of(*other)),
-            ChangeDetail::Location(_) | ChangeDetail::Nothing => format!("{word} {name}"),
-        }
-    }
-
-    /// The staged replacements, from the old node to the new. Refuses those that are no longer possible.
-    pub(super) fn staged_replacements(&self) -> Result<BTreeMap<NodeId, NodeId>, ChangeRefusal> {
-        self.refuse_contradictions(&self.staging)?;
-        let mut replacements = BTreeMap::new();
-        for ((node, kind), register) in &self.staging.changes {
-            let checked = match (kind, register.value()) {
-                (ChangeKind::Replace | ChangeKind::ForceReplace, ChangeDetail::By(new)) => {
-                    replacements.insert(*node, *new);
-                    self.check_replacement(*node, *new, *kind)
-                }
-                (ChangeKind::ForceRemove, _) => self.check_force_remove(*node),
-                _ => Ok(()),
-            };
-            checked.map_err(|refusal| ChangeRefusal {
-                detail: format!(
-                    "'{}' is staged and cannot be done any more: {}. Forget what is staged with '{PROGRAM} cluster \
-                     clear'",
-                    self.as_typed(*node, *kind, register.value()),
-                    refusal.detail
-                ),
-                ..refusal
-            })?;
-        }
-        Ok(replacements)
-    }
-
-    /// The partitions to be taken from nodes that will be removed. Each goes directly to its new owner, and not by way
-    /// of another node that has no data of it either.
-    pub(super) fn forced_by(&self, statuses: &BTreeMap<NodeId, Status>, owners: &[NodeId]) -> Vec<Forced> {
-        let gone = |node: NodeId| statuses.get(&node).is_none_or(|status| *status == Status::Removed);
-        let places = self.size.partitions().zip(self.ownership.iter().zip(owners));
-        places
-            .filter(|(_, (held, _))| gone(held.holder))
-            .map(|(partition, (held, owner))| Forced {
-                partition,
-                from: held.holder,
-                possession: held.forced_to(*owner),
-            })
-            .collect()
+        check_force_remove(self, node)?;
+        stage_in_accord(self, node, ChangeKind::ForceRemove, ChangeDetail::Nothing, writer)
     }
 
     /// As the claimant, takes partitions from removed members that still hold them. A plan leaves them none, but two
@@ -231,9 +57,9 @@ impl ClusterState {
         }
         let statuses: BTreeMap<NodeId, Status> =
             self.members.iter().map(|(node, member)| (*node, member.status())).collect();
-        let mut taken = self.forced_by(&statuses, self.target.owners());
+        let mut taken = forced_by(self, &statuses, self.target.owners());
         taken.retain(|forced| statuses.get(&forced.possession.holder).is_some_and(|status| status.can_own()));
-        if taken.is_empty() || !self.is_seen_by_all() {
+        if taken.is_empty() || !super::state::is_seen_by_all(self) {
             return Vec::new();
         }
         for forced in &taken {
@@ -250,9 +76,9 @@ impl ClusterState {
     pub fn wishes_to_removed(&self, me: NodeId) -> bool {
         let lost = |owner: &NodeId| self.status(*owner).is_none_or(|status| status == Status::Removed);
         self.claimant() == Some(me)
-            && (self.target.owners().iter().any(lost) || self.leave_waits_for_down_member())
+            && (self.target.owners().iter().any(lost) || super::revision::leave_waits_for_down_member(self))
             && self.staging.changes.keys().all(|(_, kind)| *kind == ChangeKind::Join)
-            && self.is_seen_by_all()
+            && super::state::is_seen_by_all(self)
     }
 
     /// This state with a rebalance as the only staged change; the base of the plan for [`Self::wishes_to_removed`].
@@ -296,6 +122,187 @@ impl ClusterState {
         }
         let unrepaired: Vec<Partition> = self.unrepaired().collect();
         unrepaired.into_iter().filter_map(|partition| self.repaired(me, partition)).count() > 0
+    }
+}
+
+/// The partitions to be taken from nodes that will be removed. Each goes directly to its new owner, and not by way
+/// of another node that has no data of it either.
+pub(super) fn forced_by(
+    state: &ClusterState,
+    statuses: &BTreeMap<NodeId, Status>,
+    owners: &[NodeId],
+) -> Vec<Forced> {
+    let gone = |node: NodeId| statuses.get(&node).is_none_or(|status| *status == Status::Removed);
+    let places = state.size.partitions().zip(state.ownership.iter().zip(owners));
+    places
+        .filter(|(_, (held, _))| gone(held.holder))
+        .map(|(partition, (held, owner))| Forced {
+            partition,
+            from: held.holder,
+            possession: held.forced_to(*owner),
+        })
+        .collect()
+}
+
+/// The staged replacements, from the old node to the new. Refuses those that are no longer possible.
+pub(super) fn staged_replacements(state: &ClusterState) -> Result<BTreeMap<NodeId, NodeId>, ChangeRefusal> {
+    refuse_contradictions(state, &state.staging)?;
+    let mut replacements = BTreeMap::new();
+    for ((node, kind), register) in &state.staging.changes {
+        let checked = match (kind, register.value()) {
+            (ChangeKind::Replace | ChangeKind::ForceReplace, ChangeDetail::By(new)) => {
+                replacements.insert(*node, *new);
+                check_replacement(state, *node, *new, *kind)
+            }
+            (ChangeKind::ForceRemove, _) => check_force_remove(state, *node),
+            _ => Ok(()),
+        };
+        checked.map_err(|refusal| ChangeRefusal {
+            detail: format!(
+                "'{}' is staged and cannot be done any more: {}. Forget what is staged with '{PROGRAM} cluster \
+                 clear'",
+                as_typed(state, *node, *kind, register.value()),
+                refusal.detail
+            ),
+            ..refusal
+        })?;
+    }
+    Ok(replacements)
+}
+
+fn as_typed(state: &ClusterState, node: NodeId, kind: ChangeKind, detail: &ChangeDetail) -> String {
+    let word = kind.word();
+    let name = state.name_of(node);
+    match detail {
+        ChangeDetail::By(other) => format!("{word} {name} {}", state.name_of(*other)),
+        ChangeDetail::Location(_) | ChangeDetail::Nothing => format!("{word} {name}"),
+    }
+}
+
+/// Refuses changes of which only one can be carried out. Staging already refuses them, but changes that were staged
+/// at two members at once can come together in a merge.
+pub(super) fn refuse_contradictions(state: &ClusterState, staging: &Staging) -> Result<(), ChangeRefusal> {
+    let mut concerned: BTreeMap<NodeId, String> = BTreeMap::new();
+    let ending = staging.changes.iter().filter(|((_, kind), _)| kind.ends_membership());
+    for ((node, kind), register) in ending {
+        let typed = as_typed(state, *node, *kind, register.value());
+        let by = match register.value() {
+            ChangeDetail::By(other) => Some(*other),
+            _ => None,
+        };
+        for node in [Some(*node), by].into_iter().flatten() {
+            if let Some(staged) = concerned.insert(node, typed.clone()) {
+                return Err(contradiction(&staged, &typed));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Stages a change, or refuses it without any effect if it contradicts a staged one.
+pub(super) fn stage_in_accord(
+    state: &mut ClusterState,
+    node: NodeId,
+    kind: ChangeKind,
+    detail: ChangeDetail,
+    writer: NodeId,
+) -> Result<(), ChangeRefusal> {
+    let before = state.staging.changes.get(&(node, kind)).map(|register| register.value());
+    if let Some(other) = before.filter(|before| **before != detail) {
+        let staged = as_typed(state, node, kind, other);
+        let wanted = as_typed(state, node, kind, &detail);
+        return Err(contradiction(&staged, &wanted));
+    }
+    let mut staging = state.staging.clone();
+    staging.stage(node, kind, detail, writer);
+    refuse_contradictions(state, &staging)?;
+    state.staging = staging;
+    Ok(())
+}
+
+fn check_replacement(
+    state: &ClusterState,
+    old: NodeId,
+    new: NodeId,
+    kind: ChangeKind,
+) -> Result<(), ChangeRefusal> {
+    let name = state.name_of(old);
+    let other = state.name_of(new);
+    if old == new {
+        return Err(ChangeRefusal::new(
+            "bad-request",
+            format!("{name} cannot take its own place: name the node that is to go, then the one that comes"),
+        ));
+    }
+
+    refuse_no_member(state, old)?;
+    refuse_no_member(state, new)?;
+    match state.status(old) {
+        Some(Status::Joining | Status::Down(Before::Joining)) => {
+            return Err(ChangeRefusal::new(
+                "still-joining",
+                format!(
+                    "{name} only waits to join and has no place to give: '{PROGRAM} cluster leave {name}' \
+                     removes it, and {other} can join by itself"
+                ),
+            ));
+        }
+        Some(Status::Leaving | Status::Exiting | Status::Down(Before::Leaving)) => {
+            return Err(ChangeRefusal::new(
+                "already-leaving",
+                format!(
+                    "{name} is leaving already, and its partitions were given to others. If it does not come \
+                     back to pass them on: '{PROGRAM} cluster force-remove {name}'"
+                ),
+            ));
+        }
+        _ => {}
+    }
+
+    let held = state.held_by(new).count();
+    let assigned = state.target.owners().iter().filter(|owner| **owner == new).count();
+    let stands = matches!(state.status(new), Some(Status::Joining | Status::Valid));
+    if stands && held == 0 && assigned == 0 {
+        return Ok(());
+    }
+
+    let why = if stands {
+        format!("it holds {held} partitions and is to hold {assigned}")
+    } else {
+        format!("it is {}", state.status(new).map_or("unknown", Status::word))
+    };
+    Err(ChangeRefusal::new(
+        "not-a-replacement",
+        format!(
+            "{other} cannot take the place of {name}: {why}. Who takes a place waits to join, or is a valid \
+             member without partitions: start a new node with this cluster as its seed, then '{PROGRAM} cluster \
+             {} {name} NEW' with its name",
+            kind.word()
+        ),
+    ))
+}
+
+fn check_force_remove(state: &ClusterState, node: NodeId) -> Result<(), ChangeRefusal> {
+    refuse_no_member(state, node)?;
+    if state.members().any(|(other, member)| other != node && member.status().can_own()) {
+        return Ok(());
+    }
+    Err(ChangeRefusal::new(
+        "only-member",
+        format!(
+            "{} is the only member that can hold anything: nobody would be left to hold its partitions",
+            state.name_of(node)
+        ),
+    ))
+}
+
+fn refuse_no_member(state: &ClusterState, node: NodeId) -> Result<(), ChangeRefusal> {
+    match state.status(node) {
+        None | Some(Status::Removed) => {
+            let detail = format!("{} is no member of this cluster", state.name_of(node));
+            Err(ChangeRefusal::new("not-a-member", detail))
+        }
+        Some(_) => Ok(()),
     }
 }
 

@@ -61,46 +61,45 @@ impl ClusterState {
             && self.held_by(me).any(|partition| self.target.owners()[usize::from(partition.0)] == me);
         is_needed && self.members.get_mut(&me).is_some_and(|member| member.status.set(Status::Valid, me))
     }
+}
 
-    /// Whether a leaving member is to give a partition to one that is marked as down.
-    pub(super) fn leave_waits_for_down_member(&self) -> bool {
-        self.ownership.iter().zip(self.target.owners()).any(|(held, owner)| {
-            held.holder != *owner
-                && self.status(held.holder) == Some(Status::Leaving)
-                && self.status(*owner) == Some(Status::Down(Before::Valid))
-        })
-    }
+/// Gives such partitions to members that are up: to one with the fewest of their neighbours, and among those to the
+/// one with the fewest partitions. Returns whether there were any.
+pub(super) fn go_round_down_members(
+    state: &ClusterState,
+    owners: &mut [NodeId],
+    statuses: &BTreeMap<NodeId, Status>,
+    copies: usize,
+) -> bool {
+    let up = statuses.iter().filter(|(_, status)| **status == Status::Valid);
+    let mut counts = BTreeMap::from_iter(up.map(|(node, _)| (*node, 0)));
+    owners.iter().for_each(|owner| _ = counts.get_mut(owner).map(|count| *count += 1));
 
-    /// Gives such partitions to members that are up: to one with the fewest of their neighbours, and among those to the
-    /// one with the fewest partitions. Returns whether there were any.
-    pub(super) fn go_round_down_members(
-        &self,
-        owners: &mut [NodeId],
-        statuses: &BTreeMap<NodeId, Status>,
-        copies: usize,
-    ) -> bool {
-        let up = statuses.iter().filter(|(_, status)| **status == Status::Valid);
-        let mut counts = BTreeMap::from_iter(up.map(|(node, _)| (*node, 0)));
-        owners.iter().for_each(|owner| _ = counts.get_mut(owner).map(|count| *count += 1));
-
-        let (size, mut is_changed) = (owners.len(), false);
-        for (at, held) in self.ownership.iter().enumerate() {
-            let has = |node: NodeId, status| statuses.get(&node) == Some(&status);
-            if !has(held.holder, Status::Leaving) || !has(owners[at], Status::Down(Before::Valid)) {
-                continue;
-            }
-
-            let neighbours = |node: &NodeId| {
-                let around = (1..copies.min(size)).flat_map(|by| [(at + by) % size, (at + size - by) % size]);
-                around.filter(|other| owners[*other] == *node).count()
-            };
-            if let Some((node, count)) =
-                counts.iter_mut().min_by_key(|(node, count)| (neighbours(node), **count))
-            {
-                (owners[at], is_changed) = (*node, true);
-                *count += 1;
-            }
+    let (size, mut is_changed) = (owners.len(), false);
+    for (at, held) in state.ownership.iter().enumerate() {
+        let has = |node: NodeId, status| statuses.get(&node) == Some(&status);
+        if !has(held.holder, Status::Leaving) || !has(owners[at], Status::Down(Before::Valid)) {
+            continue;
         }
-        is_changed
+
+        let neighbours = |node: &NodeId| {
+            let around = (1..copies.min(size)).flat_map(|by| [(at + by) % size, (at + size - by) % size]);
+            around.filter(|other| owners[*other] == *node).count()
+        };
+        if let Some((node, count)) = counts.iter_mut().min_by_key(|(node, count)| (neighbours(node), **count))
+        {
+            (owners[at], is_changed) = (*node, true);
+            *count += 1;
+        }
     }
+    is_changed
+}
+
+/// Whether a leaving member is to give a partition to one that is marked as down.
+pub(super) fn leave_waits_for_down_member(state: &ClusterState) -> bool {
+    state.ownership.iter().zip(state.target.owners()).any(|(held, owner)| {
+        held.holder != *owner
+            && state.status(held.holder) == Some(Status::Leaving)
+            && state.status(*owner) == Some(Status::Down(Before::Valid))
+    })
 }

@@ -129,7 +129,7 @@ pub fn digest_of<T: Serialize>(value: &T) -> u64 {
 impl ClusterState {
     /// The content of a section.
     pub fn section(&self, section: Section) -> SectionContent {
-        match self.section_ref(section) {
+        match section_ref(self, section) {
             SectionRef::Target(target) => SectionContent::Target(target.clone()),
             SectionRef::Staging(staging) => SectionContent::Staging(staging.clone()),
             SectionRef::Members(members) => SectionContent::Members(
@@ -142,30 +142,9 @@ impl ClusterState {
         }
     }
 
-    fn section_ref(&self, section: Section) -> SectionRef<'_> {
-        match section {
-            Section::Target => SectionRef::Target(&self.target),
-            Section::Staging => SectionRef::Staging(&self.staging),
-            Section::Members(piece) => SectionRef::Members(
-                self.members.iter().filter(|(node, _)| piece_of(**node) == piece).collect(),
-            ),
-            Section::Reports(piece) => SectionRef::Reports(
-                self.reports.iter().filter(|(node, _)| piece_of(**node) == piece).collect(),
-            ),
-            Section::Possession(piece) => {
-                let length = self.size.count().div_ceil(PIECES);
-                let first = (piece * length).min(self.size.count());
-                let end = (first + length).min(self.size.count());
-                // A ring has up to 65 536 partitions, so the start of an empty last piece may not fit into 16 bits.
-                let from = u16::try_from(first).unwrap_or(u16::MAX);
-                SectionRef::Possession(from, self.ownership.get(first..end).unwrap_or_default())
-            }
-        }
-    }
-
     /// The digest of a section, equal if the contents are equal.
     pub fn section_digest(&self, section: Section) -> u64 {
-        digest_of(&self.section_ref(section))
+        digest_of(&section_ref(self, section))
     }
 
     /// The digests of all sections, by number.
@@ -184,7 +163,7 @@ impl ClusterState {
             Section::Target => self.target.key() != earlier.target.key(),
             Section::Possession(_) if Arc::ptr_eq(&self.ownership, &earlier.ownership) => false,
             Section::Staging | Section::Possession(_) => {
-                self.section_ref(section) != earlier.section_ref(section)
+                section_ref(self, section) != section_ref(earlier, section)
             }
         };
         let digest = |(section, known): (_, &u64)| {
@@ -226,7 +205,7 @@ impl ClusterState {
 
         // Validate all sections first, so that an error leaves the state unchanged.
         for content in &part.sections {
-            self.check_content(content)?;
+            check_content(self, content)?;
         }
 
         let mut grew = false;
@@ -253,42 +232,63 @@ impl ClusterState {
         }
         Ok(grew)
     }
+}
 
-    fn check_content(&self, content: &SectionContent) -> Result<(), StateError> {
-        let count = self.size.count();
-        match content {
-            SectionContent::Target(target) if target.owners().len() != count => {
-                Err(StateError::Partitions { expected: count, found: target.owners().len() })
+fn check_content(state: &ClusterState, content: &SectionContent) -> Result<(), StateError> {
+    let count = state.size.count();
+    match content {
+        SectionContent::Target(target) if target.owners().len() != count => {
+            Err(StateError::Partitions { expected: count, found: target.owners().len() })
+        }
+        SectionContent::Target(target) if !target.is_sound() => {
+            Err(StateError::Value("the target's digest does not belong to its content".into()))
+        }
+        SectionContent::Staging(staging) if !staging.is_sound() => {
+            Err(StateError::Value("what is staged is too much, or has a detail that cannot be".into()))
+        }
+        SectionContent::Members(members) => {
+            let unknown = members.iter().filter(|(node, _)| !state.members.contains_key(node)).count();
+            if state.members.len() + unknown > MEMBERS_MAX {
+                return Err(StateError::Members(state.members.len() + unknown));
             }
-            SectionContent::Target(target) if !target.is_sound() => {
-                Err(StateError::Value("the target's digest does not belong to its content".into()))
+            members.iter().try_for_each(|(_, member)| {
+                member.check().map_err(|error| StateError::Value(error.to_string()))
+            })
+        }
+        SectionContent::Reports(reports) => {
+            let unknown = reports.iter().filter(|(node, _)| !state.reports.contains_key(node)).count();
+            if state.reports.len() + unknown > MEMBERS_MAX {
+                return Err(StateError::Members(state.reports.len() + unknown));
             }
-            SectionContent::Staging(staging) if !staging.is_sound() => {
-                Err(StateError::Value("what is staged is too much, or has a detail that cannot be".into()))
+            if reports.iter().all(|(_, report)| report.is_sound(count)) {
+                return Ok(());
             }
-            SectionContent::Members(members) => {
-                let unknown = members.iter().filter(|(node, _)| !self.members.contains_key(node)).count();
-                if self.members.len() + unknown > MEMBERS_MAX {
-                    return Err(StateError::Members(self.members.len() + unknown));
-                }
-                members.iter().try_for_each(|(_, member)| {
-                    member.check().map_err(|error| StateError::Value(error.to_string()))
-                })
-            }
-            SectionContent::Reports(reports) => {
-                let unknown = reports.iter().filter(|(node, _)| !self.reports.contains_key(node)).count();
-                if self.reports.len() + unknown > MEMBERS_MAX {
-                    return Err(StateError::Members(self.reports.len() + unknown));
-                }
-                if reports.iter().all(|(_, report)| report.is_sound(count)) {
-                    return Ok(());
-                }
-                Err(StateError::Value("a report names services or partitions that cannot be".into()))
-            }
-            SectionContent::Possession(first, theirs) if usize::from(*first) + theirs.len() > count => {
-                Err(StateError::Partitions { expected: count, found: usize::from(*first) + theirs.len() })
-            }
-            _ => Ok(()),
+            Err(StateError::Value("a report names services or partitions that cannot be".into()))
+        }
+        SectionContent::Possession(first, theirs) if usize::from(*first) + theirs.len() > count => {
+            Err(StateError::Partitions { expected: count, found: usize::from(*first) + theirs.len() })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn section_ref(state: &ClusterState, section: Section) -> SectionRef<'_> {
+    match section {
+        Section::Target => SectionRef::Target(&state.target),
+        Section::Staging => SectionRef::Staging(&state.staging),
+        Section::Members(piece) => {
+            SectionRef::Members(state.members.iter().filter(|(node, _)| piece_of(**node) == piece).collect())
+        }
+        Section::Reports(piece) => {
+            SectionRef::Reports(state.reports.iter().filter(|(node, _)| piece_of(**node) == piece).collect())
+        }
+        Section::Possession(piece) => {
+            let length = state.size.count().div_ceil(PIECES);
+            let first = (piece * length).min(state.size.count());
+            let end = (first + length).min(state.size.count());
+            // A ring has up to 65 536 partitions, so the start of an empty last piece may not fit into 16 bits.
+            let from = u16::try_from(first).unwrap_or(u16::MAX);
+            SectionRef::Possession(from, state.ownership.get(first..end).unwrap_or_default())
         }
     }
 }

@@ -80,7 +80,7 @@ impl TryFrom<Parts> for ClusterState {
         let Parts { cluster, size, members, target, ownership, staging, reports } = parts;
         let ownership = ownership.into();
         let state = Self { cluster, size, members, target, ownership, staging, reports };
-        state.check()?;
+        check(&state)?;
         Ok(state)
     }
 }
@@ -97,33 +97,6 @@ impl ClusterState {
             staging: Staging::default(),
             reports: BTreeMap::new(),
         }
-    }
-
-    fn check(&self) -> Result<(), StateError> {
-        let expected = self.size.count();
-        for found in [self.target.owners().len(), self.ownership.len()] {
-            if found != expected {
-                return Err(StateError::Partitions { expected, found });
-            }
-        }
-        if !self.target.is_sound() {
-            return Err(StateError::Value("the target's digest does not belong to its content".into()));
-        }
-        if self.members.len() > MEMBERS_MAX || self.reports.len() > MEMBERS_MAX {
-            return Err(StateError::Members(self.members.len().max(self.reports.len())));
-        }
-        for member in self.members.values() {
-            member.check().map_err(|error| StateError::Value(error.to_string()))?;
-        }
-        if !self.staging.is_sound() {
-            return Err(StateError::Value(
-                "what is staged is too much, or has a detail that cannot be".into(),
-            ));
-        }
-        if !self.reports.values().all(|report| report.is_sound(expected)) {
-            return Err(StateError::Value("a report names services or partitions that cannot be".into()));
-        }
-        Ok(())
     }
 
     /// The cluster's id.
@@ -216,23 +189,7 @@ impl ClusterState {
     /// The members that are waited for and have not yet reported to have seen the state with this stamp, with all their
     /// replicas complete.
     pub fn waiting_for(&self, stamp: u64) -> Vec<NodeId> {
-        self.waited_for(|report| report.seen == stamp)
-    }
-
-    /// Whether all members that are waited for have seen this state, whether or not their replicas are complete.
-    /// Decisions depend on this weaker condition, because missing data may be on a node that is lost, and only a
-    /// decision can end that.
-    pub(super) fn is_seen_by_all(&self) -> bool {
-        let stamp = self.stamp();
-        self.waited_for(|report| [stamp, Report::catching_up(stamp)].contains(&report.seen)).is_empty()
-    }
-
-    fn waited_for(&self, has_seen: impl Fn(&Report) -> bool) -> Vec<NodeId> {
-        let seen = |node: &NodeId| self.reports.get(node).is_some_and(&has_seen);
-        self.members()
-            .filter(|(node, member)| member.status().is_waited_for() && !seen(node))
-            .map(|(node, _)| node)
-            .collect()
+        waited_for(self, |report| report.seen == stamp)
     }
 
     /// Partitions whose holder is not the target.
@@ -272,12 +229,7 @@ impl ClusterState {
     pub fn ownership_notice(&self, me: NodeId, partition: Partition) -> Option<NodeId> {
         let new_owner = *self.target.owners().get(usize::from(partition.0))?;
         let can_own = || self.members.get(&new_owner).is_some_and(|member| member.status().can_own());
-        (new_owner != me && self.can_pass_on(me, partition) && can_own()).then_some(new_owner)
-    }
-
-    fn can_pass_on(&self, me: NodeId, partition: Partition) -> bool {
-        let held = self.ownership.get(usize::from(partition.0));
-        held.is_some_and(|held| held.holder == me && !held.is_unrepaired())
+        (new_owner != me && can_pass_on(self, me, partition) && can_own()).then_some(new_owner)
     }
 
     /// The locations of all members that can own partitions. Placement considers locations if there is more than one.
@@ -354,4 +306,51 @@ impl ClusterState {
             *ours = now;
         }
     }
+}
+
+fn can_pass_on(state: &ClusterState, me: NodeId, partition: Partition) -> bool {
+    let held = state.ownership.get(usize::from(partition.0));
+    held.is_some_and(|held| held.holder == me && !held.is_unrepaired())
+}
+
+fn waited_for(state: &ClusterState, has_seen: impl Fn(&Report) -> bool) -> Vec<NodeId> {
+    let seen = |node: &NodeId| state.reports.get(node).is_some_and(&has_seen);
+    state
+        .members()
+        .filter(|(node, member)| member.status().is_waited_for() && !seen(node))
+        .map(|(node, _)| node)
+        .collect()
+}
+
+/// Whether all members that are waited for have seen this state, whether or not their replicas are complete.
+/// Decisions depend on this weaker condition, because missing data may be on a node that is lost, and only a
+/// decision can end that.
+pub(super) fn is_seen_by_all(state: &ClusterState) -> bool {
+    let stamp = state.stamp();
+    waited_for(state, |report| [stamp, Report::catching_up(stamp)].contains(&report.seen)).is_empty()
+}
+
+fn check(state: &ClusterState) -> Result<(), StateError> {
+    let expected = state.size.count();
+    for found in [state.target.owners().len(), state.ownership.len()] {
+        if found != expected {
+            return Err(StateError::Partitions { expected, found });
+        }
+    }
+    if !state.target.is_sound() {
+        return Err(StateError::Value("the target's digest does not belong to its content".into()));
+    }
+    if state.members.len() > MEMBERS_MAX || state.reports.len() > MEMBERS_MAX {
+        return Err(StateError::Members(state.members.len().max(state.reports.len())));
+    }
+    for member in state.members.values() {
+        member.check().map_err(|error| StateError::Value(error.to_string()))?;
+    }
+    if !state.staging.is_sound() {
+        return Err(StateError::Value("what is staged is too much, or has a detail that cannot be".into()));
+    }
+    if !state.reports.values().all(|report| report.is_sound(expected)) {
+        return Err(StateError::Value("a report names services or partitions that cannot be".into()));
+    }
+    Ok(())
 }

@@ -5,7 +5,7 @@ use crate::gossip::datagram;
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
-/// Times and counts of a detector. `docs/internals/protocols.md` describes the defaults.
+/// Times and counts of a detector. `docs/internals/protocols-network.md` describes the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DetectorConfig {
     /// The interval between probes. Each probe is for one member in turn.

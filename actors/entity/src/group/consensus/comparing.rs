@@ -5,11 +5,13 @@
 //! difference only counts if the same rows show it twice.
 
 use super::Consensus;
-use crate::call::protocol::{Checksum, Checksumming, Order, ReplyTo, Request};
+use crate::call::wire::protocol::{Checksum, Checksumming, ReplyTo};
+use crate::call::wire::requests::{Condemn, ReadChecksum};
 use crate::group::worker::Event;
 use crate::store::disk::GroupId;
 use futures_util::future::join_all;
 use ringwork_core::ids::NodeId;
+use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::internal::features::DISK_HEALTH;
 use ringwork_core::wire::codec;
 use ringwork_platform::locks::locked;
@@ -102,13 +104,8 @@ impl Consensus {
             tracing::error!(group, node = %name, "a replica of entities differs from the others, and is replaced");
             local.counters.replaced.fetch_add(1, Relaxed);
 
-            let order = Order::Condemn { generation: checksum.rows.1 };
-            if local
-                .caller
-                .ask_node::<()>(node, Request::Replica { group, order }, ANSWER_WITHIN)
-                .await
-                .is_err()
-            {
+            let order = Condemn { group, generation: checksum.rows.1 };
+            if local.caller.ask_node(node, order, ANSWER_WITHIN).await.is_err() {
                 locked(&local.compared_at).remove(&group);
             }
         }
@@ -132,9 +129,9 @@ impl Consensus {
     async fn checksum_at(&self, node: NodeId, group: GroupId, id: u64) -> Option<Checksum> {
         let clock = &self.local.node.clock;
         let begun = clock.moment();
-        let mut pause = POLL_MIN;
+        let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
         loop {
-            let request = Request::Replica { group, order: Order::Checksum { id } };
+            let request = ReadChecksum { group, id };
             let limit = match self.local.caller.ask_node(node, request, ANSWER_WITHIN).await.ok()? {
                 Checksumming::Done(checksum) => return Some(checksum),
                 Checksumming::Running => CHECKSUM_WITHIN,
@@ -144,8 +141,7 @@ impl Consensus {
             if clock.moment() > begun + limit || self.local.node.is_stopping() {
                 return None;
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(POLL_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 }

@@ -10,8 +10,9 @@
 
 use super::opening::{COPIED_KEY, Failure, creation_writes, disk_writes, open_forgotten};
 use super::{Consensus, hand_over};
-use crate::call::known_locations::usable_locations;
-use crate::call::protocol::{Creation, Fault, Greeting, Progress, Request};
+use crate::call::routing::known_locations::usable_locations;
+use crate::call::wire::protocol::{Creation, Fault, Greeting, Progress};
+use crate::call::wire::requests::{Greet, MayHaveForgotten};
 use crate::error::EntityError;
 use crate::group::worker::{Event, Stored};
 use crate::mutant::{Mutant, planted};
@@ -181,7 +182,7 @@ impl Consensus {
     async fn ask(
         &self,
         members: &[NodeId],
-        request: impl Fn(NodeId) -> Request,
+        request: impl Fn(NodeId) -> Greet,
         at_start: Progress,
     ) -> Result<BTreeMap<NodeId, Greeting>, Failure> {
         let local = &self.local;
@@ -237,8 +238,8 @@ impl Consensus {
         let mut strangers = self.local.caller.members();
         strangers.retain(|member| !locked(&self.local.detector).greeted.contains(member));
         let request = |member| match self.local.caller.knows_large_clusters(member) {
-            true => Request::GreetBriefly { disk: at_start.disk },
-            false => Request::Greet { disk: at_start.disk, is_creating: false },
+            true => Greet { disk: at_start.disk, is_creating: false, is_brief: true },
+            false => Greet { disk: at_start.disk, is_creating: false, is_brief: false },
         };
         Ok(self.ask(&strangers, request, at_start).await?.len() == strangers.len())
     }
@@ -257,7 +258,7 @@ impl Consensus {
                 |member| self.local.caller.reaches(member) && locked(&self.local.detector).trusts(member);
             asked.retain(|member| *member == any || !is_well(*member));
         }
-        let request = |_| Request::Greet { disk: at_start.disk, is_creating: is_claimant };
+        let request = |_| Greet { disk: at_start.disk, is_creating: is_claimant, is_brief: false };
         let mut greetings = self.ask(&asked, request, at_start).await?;
 
         let obstacle = asked.iter().find_map(|member| {
@@ -311,9 +312,8 @@ impl Consensus {
     async fn may_any_have_forgotten(&self, members: &[NodeId]) -> Option<bool> {
         let asked =
             members.iter().filter(|member| !condition::is_of_earlier_release(&self.local.node, **member));
-        let questions = asked.map(|member| {
-            self.local.caller.ask_node::<bool>(*member, Request::MayHaveForgotten, GREET_WITHIN)
-        });
+        let questions =
+            asked.map(|member| self.local.caller.ask_node(*member, MayHaveForgotten {}, GREET_WITHIN));
         join_all(questions).await.into_iter().try_fold(false, |any, answer| Some(any | answer.ok()?))
     }
 

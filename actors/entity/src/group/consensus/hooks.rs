@@ -2,9 +2,9 @@
 
 use super::Consensus;
 use super::opening::{Failure, creation_writes, disk_writes};
-use crate::call::known_locations::usable_locations;
-use crate::call::method::{HIDDEN, Kind};
-use crate::call::protocol::{Answer, Identity, Lags, ReplyTo, Request, encode_with_cut, split_cut};
+use crate::call::api::method::{HIDDEN, Kind};
+use crate::call::routing::known_locations::usable_locations;
+use crate::call::wire::protocol::{Answer, Identity, Lags, ReplyTo, Request, encode_with_cut, split_cut};
 use crate::error::EntityError;
 use crate::group::leader;
 use crate::group::leader::Background;

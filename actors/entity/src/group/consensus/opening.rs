@@ -2,9 +2,9 @@
 //! a vote or an entry, so it takes a new id, and with that stops being a voter.
 
 use super::Consensus;
-use crate::call::caller::Caller;
-use crate::call::method::Kind;
-use crate::call::protocol::Creation;
+use crate::call::api::method::Kind;
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::Creation;
 use crate::group::node_state::{MakeShared, NodeState, Summary};
 use crate::group::worker::Stored;
 use crate::mutant::{Mutant, planted};

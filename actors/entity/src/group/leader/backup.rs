@@ -6,7 +6,8 @@
 
 use super::Leader;
 use super::mode::Restore;
-use crate::call::protocol::{Answer, RestoreStep, encoded};
+use crate::call::wire::protocol::{Answer, RestoreStep};
+use crate::call::wire::requests::{Question, TakeSnapshot};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::jobs::needs_upgrade;
@@ -23,34 +24,34 @@ const SNAPSHOTS_MAX: usize = 64;
 
 impl Leader {
     pub(super) fn hold(&mut self, id: u64) -> Result<(), EntityError> {
-        if self.mode.hold_count().max(locked(&self.local.snapshots).len()) >= SNAPSHOTS_MAX {
+        if self.group.mode.hold_count().max(locked(&self.local.snapshots).len()) >= SNAPSHOTS_MAX {
             return Err(EntityError::Refused("too many backups have begun in the last minutes".to_owned()));
         }
-        self.mode.hold(id, self.now());
+        self.group.mode.hold(id, self.group.now());
         Ok(())
     }
 
     pub(super) fn take_snapshot(&mut self, id: u64) -> Answer {
-        if !self.mode.release_hold(id) {
-            let why = format!("group {} has changed its leader, or was too slow", self.group);
+        if !self.group.mode.release_hold(id) {
+            let why = format!("group {} has changed its leader, or was too slow", self.group.id);
             return Err(EntityError::Refused(why).into());
         }
 
         let mut snapshots = locked(&self.local.snapshots);
         let snapshot = snapshots.entry(id).or_default();
-        snapshot.rows.insert(self.group, self.pending.stored.snapshot());
-        snapshot.used_at = self.now();
-        encoded(&())
+        snapshot.rows.insert(self.group.id, self.group.pending.stored.snapshot());
+        snapshot.used_at = self.group.now();
+        TakeSnapshot::answer(&())
     }
 
     fn is_empty(&self) -> Result<bool, EntityError> {
-        let rows = self.pending.candidates(&rows::backed_up(Bytes::new()), 2)?;
+        let rows = self.group.pending.candidates(&rows::backed_up(Bytes::new()), 2)?;
         Ok(self.locks.is_empty() && rows.iter().all(|row| **row == [HORIZON, CALL_RECEIPT]))
     }
 
     pub(super) fn restore(&mut self, backup: String, step: RestoreStep) -> Result<(), EntityError> {
-        let is_finished = self.mode.progress_of(&backup);
-        let is_source = self.mode.rows.reader.as_ref().is_some_and(|reader| reader.archive == backup);
+        let is_finished = self.group.mode.progress_of(&backup);
+        let is_source = self.group.mode.rows.reader.as_ref().is_some_and(|reader| reader.archive == backup);
         let mut changes = Changes::new();
 
         match (step, is_finished) {
@@ -63,46 +64,48 @@ impl Leader {
             (RestoreStep::Check | RestoreStep::Begin, None) if !self.is_empty()? => {
                 return Err(EntityError::Conflict);
             }
-            (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.mode.rows.restore = None,
+            (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.group.mode.rows.restore = None,
             (RestoreStep::Check | RestoreStep::Cancel, _) => return Ok(()),
             (RestoreStep::Begin, None) => {
-                self.mode.rows.restore = Some(Restore { backup, is_finished: false });
-                changes.extend(self.mode.rows.standby.take().map(|_| (rows::STANDBY.into(), None)));
+                self.group.mode.rows.restore = Some(Restore { backup, is_finished: false });
+                changes.extend(self.group.mode.rows.standby.take().map(|_| (rows::STANDBY.into(), None)));
             }
             (_, None) => {
                 return Err(EntityError::Wrong("the restore of this backup has not begun".to_owned()));
             }
             (RestoreStep::Finish, Some(false)) => {
-                self.open_indexes(&|_| !planted(Mutant::KeepIndexesInRestore))?;
-                self.mode.rows.restore = Some(Restore { backup, is_finished: true });
-                self.receipts.begin_grace(self.now());
+                self.parts
+                    .indexes
+                    .open_indexes(&mut self.group, &|_| !planted(Mutant::KeepIndexesInRestore))?;
+                self.group.mode.rows.restore = Some(Restore { backup, is_finished: true });
                 // A search has not seen the restored keys.
                 changes.extend(
-                    self.pending
+                    self.group
+                        .pending
                         .candidates(&KeyRange::prefix(SEARCHES), usize::MAX)?
                         .into_iter()
                         .map(|row| (row, None)),
                 );
-                self.sessions.look_again(self.now());
-                self.stuck_from = Some(Bytes::from_static(&[rows::STUCK]));
-                self.survey.look_again(self.now());
+                let now = self.group.now();
+                self.parts.all().into_iter().for_each(|part| part.note_restore(now));
+                self.survey.look_again(self.group.now());
             }
             (RestoreStep::Write(rows), Some(false)) => {
                 if let Some(refusal) = entity_hooks::without_space(&self.local.node) {
                     return Err(EntityError::Refused(refusal.to_string()));
                 }
-                if self.upgrade.is_err() && rows.iter().any(|(row, value)| needs_upgrade(row, value)) {
-                    self.require_upgrade("the entities of this backup")?;
+                if self.group.upgrade.is_err() && rows.iter().any(|(row, value)| needs_upgrade(row, value)) {
+                    self.group.require_upgrade("the entities of this backup")?;
                 }
                 if rows.iter().any(|(row, _)| row.first() == Some(&rows::RUNS)) {
                     self.local.caller.require_workflows()?;
-                    self.may_have_runs = true;
+                    self.parts.runs.may_exist = true;
                 }
 
                 for (row, value) in rows {
                     match *row {
                         [HORIZON, MESSAGE_RECEIPT] => {
-                            self.receipts.raise_horizon(MESSAGE_RECEIPT, &value.0, &mut changes)
+                            self.parts.receipts.raise_horizon(MESSAGE_RECEIPT, &value.0, &mut changes)
                         }
                         _ => _ = changes.insert(row.0, Some(value.0)),
                     }
@@ -110,9 +113,9 @@ impl Leader {
             }
         }
 
-        let marker = self.mode.rows.restore.as_ref().map(stored).transpose()?;
+        let marker = self.group.mode.rows.restore.as_ref().map(stored).transpose()?;
         changes.insert(Bytes::from_static(&[rows::RESTORE]), marker.map(Bytes::from));
-        self.pending.write(changes);
+        self.group.pending.write(changes);
         Ok(())
     }
 }

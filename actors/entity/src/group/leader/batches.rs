@@ -3,9 +3,11 @@
 use super::Leader;
 use super::calls::Invocation;
 use super::mode::Work;
-use crate::call::protocol::{Answer, Call, Delivered, Fault, ReplyTo, TOO_OLD, encoded};
-use crate::call::state::would_lose_a_field;
+use crate::call::api::state::would_lose_a_field;
+use crate::call::wire::protocol::{Answer, Call, Delivered, Fault, ReplyTo};
+use crate::call::wire::requests::{Deliver, Question};
 use crate::error::EntityError;
+use ringwork_core::internal::reason::Reason;
 use ringwork_platform::time::Moment;
 use std::time::Duration;
 
@@ -39,8 +41,8 @@ impl Leader {
     pub(super) fn end_message(&mut self, ended: Invocation, mut batch: Box<Batch>, answer: Answer) {
         batch.delivered += usize::from(answer.is_ok());
         if answer.is_ok()
-            && self.now() < *batch.until.get_or_insert(self.now() + BATCH_WITHIN)
-            && self.may(Work::Request)
+            && self.group.now() < *batch.until.get_or_insert(self.group.now() + BATCH_WITHIN)
+            && self.group.may(Work::Request)
             && let Some(call) = batch.later.next()
         {
             return self.next_messages.push_back(Invocation { call, batch: Some(batch), ..ended });
@@ -49,13 +51,13 @@ impl Leader {
         // A later message that fails is the first one of the next batch.
         let delivered = match answer.err().filter(|_| batch.delivered == 0) {
             None => Delivered::First(batch.delivered),
-            Some(Fault::ReceiptExpired(_)) => Delivered::Failed(TOO_OLD.to_owned()),
+            Some(Fault::ReceiptExpired(_)) => Delivered::Failed(Reason::MessageTooOld.to_string()),
             Some(Fault::Error(error)) if self.is_fault_of(&ended.call, &error) => {
                 Delivered::Failed(error.to_string())
             }
             Some(fault) => return ended.reply.send(Err(fault)),
         };
-        self.pending.reply(ended.reply, encoded(&delivered));
+        self.group.pending.reply(ended.reply, Deliver::answer(&delivered));
     }
 
     /// Whether another message to the key could succeed.

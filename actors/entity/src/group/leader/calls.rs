@@ -5,21 +5,20 @@ use super::batches::Batch;
 use super::jobs::Attempted;
 use super::mode::{Obstacle, Work};
 use super::pending::Deferred;
-use super::{Background, Completion, Leader};
-use crate::call::collection::scope::Access;
-use crate::call::context::{Context, StoredJobs};
-use crate::call::existing::{ABSENT, IF_EXISTS};
-use crate::call::growth;
-use crate::call::inner_calls::{Origin, Rows};
-use crate::call::method::{DELETE, ELEMENTS, Input, Method, Outcome, PUT, SET};
-use crate::call::method::{MIGRATE, REPAIR_ELEMENT, is_repair};
-use crate::call::protocol::{Answer, Call, EVENTS, EXISTS, Fault, Identity, ReplyTo};
+use super::{Background, Completion, Leader, author_code, events, stored_jobs};
+use crate::call::api::inner_calls::{Origin, Rows};
+use crate::call::api::method::{DELETE, ELEMENTS, Method, Outcome, PUT, SET};
+use crate::call::api::method::{MIGRATE, REPAIR_ELEMENT, is_repair};
+use crate::call::wire::existing::{ABSENT, IF_EXISTS};
+use crate::call::wire::growth;
+use crate::call::wire::protocol::{Answer, Call, EVENTS, EXISTS, Fault, Identity, ReplyTo};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::Address;
 use futures_util::FutureExt;
 use ringwork_core::internal::quarantine::MethodCall;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
 use ringwork_platform::activity::Measurement;
@@ -112,7 +111,8 @@ impl Leader {
         method.filter(|method| !(is_read && method.writes)).copied().ok_or_else(|| {
             let (node, method) = (&self.local.node.name, call.method.trim_start_matches('\0'));
             EntityError::Refused(format!(
-                "node {node} has no method {method} of {entity}; does it run another version?"
+                "node {node} has no method {method} of {entity}; {}",
+                Reason::OtherVersion
             ))
         })
     }
@@ -136,7 +136,11 @@ impl Leader {
             Ok(method) => method,
             // The leader before this one may have had the method.
             Err(error) => {
-                let answer = self.receipt(call).and_then(|reply| reply.ok_or(error.into()));
+                let answer = self
+                    .parts
+                    .receipts
+                    .receipt(&self.group, call)
+                    .and_then(|reply| reply.ok_or(error.into()));
                 return self.answer(invocation, answer);
             }
         };
@@ -161,7 +165,7 @@ impl Leader {
             return self.answer(invocation, answer);
         }
         if method.name == DELETE
-            && let Err(fault) = self.remove_excess_timers(&call.address)
+            && let Err(fault) = stored_jobs::remove_excess_timers(&mut self.group, &call.address)
         {
             return self.answer(invocation, Err(fault));
         }
@@ -171,17 +175,17 @@ impl Leader {
         };
 
         // No other call of the key comes between the guard and the method.
-        let begun = self.now();
+        let begun = self.group.now();
         if call.visit.is_some()
             && let Some(answer) = call.cause.within(|| self.receive_guests(call, method, permit)).transpose()
         {
             self.record_watched_read(&invocation, begun, &answer);
-            self.pause_if_slow(&call.address, self.now().saturating_sub(begun));
+            self.pause_if_slow(&call.address, self.group.now().saturating_sub(begun));
             self.count_failure(&call.address, answer.as_ref().err());
             return self.answer(invocation, answer);
         }
         if call.needs_key
-            && let state @ (Ok(None) | Err(_)) = self.pending.get(&call.address.state())
+            && let state @ (Ok(None) | Err(_)) = self.group.pending.get(&call.address.state())
         {
             // It gets a receipt, or a late repeat could run after its caller has learned that it did not.
             let absent = Outcome { reply: ABSENT.into(), ..Outcome::default() };
@@ -194,16 +198,17 @@ impl Leader {
         invocation.begin_measurement(begun);
         let call = &invocation.call;
         let outcome = call.cause.within(|| self.run_plain(call, method, permit));
-        let ended = self.now();
+        let ended = self.group.now();
         self.pause_if_slow(&call.address, ended.saturating_sub(begun));
         self.finish(invocation, ended, outcome, None);
     }
 
     fn admit_call(&self, call: &Call, method: Method) -> Result<Permit, Fault> {
-        self.admit(&call.address, method.name, MethodCall::digest(&call.arguments)).map_err(|barred| {
-            let may_wait = barred.is_brief && !matches!(call.identity, Identity::Timer(_));
-            if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() }
-        })
+        author_code::admit(&self.local, &call.address, method.name, MethodCall::digest(&call.arguments))
+            .map_err(|barred| {
+                let may_wait = barred.is_brief && !matches!(call.identity, Identity::Timer(_));
+                if may_wait { Fault::Busy } else { EntityError::Refused(barred.why).into() }
+            })
     }
 
     pub(super) fn run_plain(&self, call: &Call, method: Method, permit: Permit) -> Result<Outcome, Fault> {
@@ -238,9 +243,9 @@ impl Leader {
             _ => Work::Call,
         };
 
-        match self.check(work) {
-            Ok(()) if self.now() <= deadline => self.receipt(call),
-            Err(closed @ Obstacle::Closed(_)) if !self.mode.has_just_closed(self.now_ms()) => {
+        match self.group.check(work) {
+            Ok(()) if self.group.now() <= deadline => self.parts.receipts.receipt(&self.group, call),
+            Err(closed @ Obstacle::Closed(_)) if !self.group.mode.has_just_closed(self.group.now_ms()) => {
                 Err(EntityError::from(closed).into())
             }
             _ => Err(Fault::Busy),
@@ -254,16 +259,16 @@ impl Leader {
         origin: Option<Arc<Origin>>,
     ) -> Result<impl Future<Output = Result<Outcome, EntityError>> + use<>, Fault> {
         self.local.counters.calls.fetch_add(1, Relaxed);
-        let mut input = self.input(call, origin)?;
+        let mut input = author_code::input(&self.local, &self.shared, &self.group, call, origin)?;
         if method.takes_context {
-            input.context.last_event_id = self.newest_event(&call.address)?;
-            self.show_jobs(call, &mut input);
+            input.context.last_event_id = events::newest_event(&self.group, &call.address)?;
+            author_code::show_jobs(&self.group, call, &mut input);
         }
 
         let mut next_beat = None;
         if let Identity::Timer(job) = &call.identity {
             let row = call.address.job(job);
-            if let Some(beat) = self.stored_job(&row)?.and_then(|stored| stored.beat) {
+            if let Some(beat) = stored_jobs::stored_job(&self.group, &row)?.and_then(|stored| stored.beat) {
                 let (beats, next) = beat.pass(input.context.now_ms())?;
                 (input.context.missed_beats, next_beat) = (beats - 1, Some(next));
             } else if let Some(jobs) = &mut input.context.stored_jobs {
@@ -273,33 +278,6 @@ impl Leader {
         Ok(method.run(input).map(move |outcome| Ok(Outcome { next_beat, ..outcome? })))
     }
 
-    /// Lets the author's code ask for the key's timers and runs.
-    pub(super) fn show_jobs(&self, call: &Call, input: &mut Input) {
-        let unstored = self.pending.unstored_jobs(&call.address);
-        input.context.stored_jobs = Some(StoredJobs { access: input.access.clone(), unstored });
-    }
-
-    pub(super) fn input(&self, call: &Call, origin: Option<Arc<Origin>>) -> Result<Input, EntityError> {
-        let stored = self.pending.get(&call.address.state())?;
-        let mut context = Context::new(call, origin, &self.local.caller, self.shared.clone());
-        context.exists = stored.is_some();
-        let access = Access::new(self.pending.elements.clone(), call.address.clone(), context.starter.id());
-        Ok(Input { stored, arguments: call.arguments.clone(), context, access })
-    }
-
-    /// Runs a plain read for the leader itself. It has the author's code, so the quarantine covers it.
-    pub(super) fn run_now(&self, address: &Address, method: Method) -> Result<Outcome, EntityError> {
-        debug_assert!(!method.writes && !method.is_async, "it takes no lock");
-        let call = Call::new(address.clone(), String::new(), Blob::default(), Identity::Read);
-        let input = self.input(&call, None)?;
-
-        // With a repaired state it is another call, which needs no release.
-        let digest = MethodCall::digest(input.stored.as_deref().unwrap_or_default());
-        let permit =
-            self.admit(address, method.name, digest).map_err(|barred| EntityError::Refused(barred.why))?;
-        permit.run(address, || method.run(input).now_or_never()).ok_or(EntityError::Unknown)?
-    }
-
     fn lock(&mut self, invocation: Invocation, method: Method, permit: Permit) {
         let address = invocation.call.address.clone();
         self.locks.bytes += invocation.bytes();
@@ -307,26 +285,28 @@ impl Leader {
         self.locks.by_key.insert(address.clone(), Lock { holder, ..Lock::default() });
 
         // The method can tell others what it sees, so that has to be committed and current.
-        self.pending.defer(Deferred::Begin(address));
+        self.group.pending.defer(Deferred::Begin(address));
     }
 
     /// With what earlier runs of the call have recorded.
     fn origin(&self, call: &Call) -> Result<Option<Arc<Origin>>, Fault> {
         let (notify, address) = (self.notify.clone(), call.address.clone());
         let commit = Box::new(move |rows, reply| notify(Completion::InnerCall(address.clone(), rows, reply)));
-        let state = self.pending.get(&call.address.state())?;
-        let Some(origin) = Origin::of(call, state.as_deref(), self.now_ms(), commit) else { return Ok(None) };
+        let state = self.group.pending.get(&call.address.state())?;
+        let Some(origin) = Origin::of(call, state.as_deref(), self.group.now_ms(), commit) else {
+            return Ok(None);
+        };
 
-        if self.pending.get(&origin.row)?.is_some() {
-            for row in self.pending.candidates(&KeyRange::prefix(&origin.row), usize::MAX)? {
-                self.pending.get(&row)?.map(|value| origin.load(&row, &value)).transpose()?;
+        if self.group.pending.get(&origin.row)?.is_some() {
+            for row in self.group.pending.candidates(&KeyRange::prefix(&origin.row), usize::MAX)? {
+                self.group.pending.get(&row)?.map(|value| origin.load(&row, &value)).transpose()?;
             }
         }
         Ok(Some(Arc::new(origin)))
     }
 
     pub(super) fn begin(&mut self, address: Address) {
-        let now = self.now();
+        let now = self.group.now();
         let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get_mut(&address) else { return };
         holder.invocation.begin_measurement(now);
 
@@ -360,11 +340,11 @@ impl Leader {
 
     /// A dropped reply tells the method that its call was not recorded.
     pub(super) fn record_inner_call(&mut self, address: &Address, rows: Rows, reply: ReplyTo) {
-        if !self.may(Work::Request) {
+        if !self.group.may(Work::Request) {
             reply.send(Err(EntityError::overloaded().into()));
         } else if self.locks.by_key.contains_key(address) {
-            self.pending.write(rows);
-            self.pending.reply(reply, Ok(Blob::default()));
+            self.group.pending.write(rows);
+            self.group.pending.reply(reply, Ok(Blob::default()));
         }
     }
 
@@ -372,7 +352,7 @@ impl Leader {
         let Some(mut lock) = self.locks.by_key.remove(address) else { return };
         if let Some(Holder { invocation, origin, .. }) = lock.holder.take() {
             self.locks.bytes -= invocation.bytes();
-            self.finish(invocation, self.now(), outcome, origin.as_deref());
+            self.finish(invocation, self.group.now(), outcome, origin.as_deref());
         }
         self.take_up_queue(address, lock, false);
     }
@@ -383,7 +363,7 @@ impl Leader {
             self.locks.bytes -= next.bytes();
             ended.queued_bytes -= next.bytes();
             let other_batches = self.next_messages.len();
-            if !self.may(Work::Request) {
+            if !self.group.may(Work::Request) {
                 self.answer(next, Err(EntityError::overloaded().into()));
             } else {
                 self.call(next);
@@ -421,13 +401,13 @@ impl Leader {
         });
         // Texts and numbers can always be encoded.
         if let Some(Ok(rows)) = origin.map(|origin| origin.end(answer.is_ok())) {
-            self.pending.write(rows);
+            self.group.pending.write(rows);
         }
 
         let Call { address, method, .. } = &invocation.call;
         match &answer {
-            Err(Fault::Error(error)) if crate::call::state::is_unusable(error) => {
-                *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.now()));
+            Err(Fault::Error(error)) if crate::call::api::state::is_unusable(error) => {
+                *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.group.now()));
             }
             Ok(_) if changes_key && is_repair(method) => {
                 locked(&self.local.notices).remove(address, |_| true);
@@ -458,7 +438,7 @@ impl Leader {
 
         let Invocation { call, reply, .. } = invocation;
         if call.method == MIGRATE {
-            return self.end_migration_step(&call.address, answer);
+            return self.parts.migrations.end_migration_step(&mut self.group, &call.address, answer);
         }
 
         match (call.identity, answer) {
@@ -467,8 +447,10 @@ impl Leader {
             }
             (Identity::Timer(job), _) => self.end_job(call.address, *job, Attempted::Alone(Ok(None))),
             (_, answer @ Err(Fault::Busy | Fault::Error(EntityError::Refused(_)))) => reply.send(answer),
-            (Identity::Read, answer @ Ok(_)) => self.pending.reply_to_read(&call.address, reply, answer),
-            (_, answer) => self.pending.reply(reply, answer),
+            (Identity::Read, answer @ Ok(_)) => {
+                self.group.pending.reply_to_read(&call.address, reply, answer)
+            }
+            (_, answer) => self.group.pending.reply(reply, answer),
         }
     }
 }

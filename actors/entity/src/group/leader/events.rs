@@ -1,10 +1,11 @@
 //! Stores the events of a key, and gives them to followers. A follower asks for those after the last one that it has,
 //! so the leader need not remember it.
 
-use super::Leader;
-use crate::call::context::Effects;
-use crate::call::method::Allow;
-use crate::call::protocol::{EVENTS_WAIT, Events, Fault, ReplyTo, encoded};
+use super::led_group::LedGroup;
+use crate::call::api::context::Effects;
+use crate::call::api::method::Allow;
+use crate::call::wire::protocol::{EVENTS_WAIT, Events, Fault, ReplyTo};
+use crate::call::wire::requests::{Question, ReadEvents};
 use crate::error::EntityError;
 use crate::store::disk::parse;
 use crate::store::rows::{self, Address};
@@ -35,7 +36,7 @@ type GetRow<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Bytes>, StoreError>;
 /// The events after an id, and the id of the newest one.
 ///
 /// The events of a deleted key go to nobody once the key is used again. They also do not go to those whom a guard has
-/// admitted by the present state: see [`Leader::deleted_events`].
+/// admitted by the present state: see [`super::Leader::deleted_events`].
 pub(super) fn page(
     get: GetRow<'_>,
     address: &Address,
@@ -94,124 +95,127 @@ impl Followers {
         self.check_at = now + EVENTS_WAIT / 10;
         self.by_key.retain(|_, waiting| {
             for Waiting { after, reply, .. } in waiting.extract_if(.., |one| one.until <= now) {
-                reply.send(encoded(&Events { after, events: Vec::new() }));
+                reply.send(ReadEvents::answer(&Events { after, events: Vec::new() }));
             }
             !waiting.is_empty()
         });
     }
-}
-
-impl Leader {
-    pub(super) fn add_events(
-        &self,
-        address: &Address,
-        effects: &Effects,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        if effects.events.is_empty() && !effects.deletes {
-            return Ok(());
-        }
-        let row = address.newest_event();
-        let mut newest: u64 = self.pending.get(&row)?.as_deref().map_or(Ok(0), parse)?;
-
-        for json in &effects.events {
-            newest += 1;
-            changes.insert(address.event(newest), Some(json.clone().into()));
-            changes.extend((newest > EVENTS_KEPT).then(|| (address.event(newest - EVENTS_KEPT), None)));
-        }
-
-        if effects.deletes && newest > 0 {
-            // The events of an earlier life of the key must not pass for those of this one.
-            let mark = address.event(DELETED_THROUGH);
-            let earlier = self.pending.read::<u64>(&mark)?.unwrap_or(0);
-            if earlier == newest {
-                return Ok(());
-            }
-            changes.extend(kept(earlier).map(|id| (address.event(id), None)));
-            changes.insert(mark, Some(stored(&newest)?.into()));
-        }
-
-        // The number outlasts a deletion, so that no id is used twice.
-        if newest > 0 {
-            let expiry = effects
-                .deletes
-                .then(|| rows::at_time(rows::EXPIRY, self.now_ms() + KEPT_AFTER_DELETION_MS, &row));
-            for row in expiry.into_iter().chain([row]) {
-                changes.insert(row, Some(stored(&newest)?.into()));
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn newest_event(&self, address: &Address) -> Result<u64, StoreError> {
-        Ok(self.pending.read(&address.newest_event())?.unwrap_or(0))
-    }
-
-    /// `changes` delete a key. Its state and collections stay for as long as its events, if those have a guard.
-    pub(super) fn keep_state_for_guard(
-        &self,
-        address: &Address,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let kind = self.local.entities.get(address.entity());
-        let is_guarded = kind.is_some_and(|kind| matches!(kind.events.allow, Allow::Guard(..)));
-        if !is_guarded || !changes.contains_key(&address.event(DELETED_THROUGH)) {
-            return Ok(());
-        }
-
-        let expiry = |row: &[u8], after_ms| rows::at_time(rows::EXPIRY, self.now_ms() + after_ms, row);
-        let row =
-            address.deleted_state(self.pending.read_after(changes, &address.newest_event())?.unwrap_or(0));
-        changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS), Some(Bytes::new()));
-        changes.insert(row, self.pending.get(&address.state())?);
-
-        // The elements go after the state, so that a guard never sees a part of them.
-        let garbage = Vec::from_iter(changes.keys().filter(|row| row[0] == rows::GARBAGE).cloned());
-        for row in garbage {
-            changes.remove(&row);
-            changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS + 1), Some(Bytes::new()));
-        }
-        Ok(())
-    }
-
-    /// An operator's deletion also removes what a method's deletion has left for the guard.
-    pub(super) fn drop_state_for_guard(
-        &self,
-        address: &Address,
-        changes: &mut Changes,
-    ) -> Result<(), StoreError> {
-        let through = self.pending.read(&address.event(DELETED_THROUGH))?;
-        changes.extend(through.map(|through| (address.deleted_state(through), None)));
-        Ok(())
-    }
-
-    /// Followers find a gap, and read the state again.
-    pub(super) fn skip_event(&self, address: &Address, changes: &mut Changes) -> Result<(), EntityError> {
-        if let Some(newest) = self.pending.read::<u64>(&address.newest_event())? {
-            changes.insert(address.newest_event(), Some(stored(&(newest + 1))?.into()));
-            changes.extend(kept(newest).map(|id| (address.event(id), None)));
-        }
-        Ok(())
-    }
 
     /// For nodes of earlier releases, and all others until those are upgraded.
-    pub(super) fn follow(&mut self, address: Address, after: Option<u64>, reply: ReplyTo) {
-        let found = page(&|row| self.pending.stored.get(row), &address, after, false).map(|(page, _)| page);
+    pub(super) fn follow(&mut self, group: &LedGroup, address: Address, after: Option<u64>, reply: ReplyTo) {
+        let found = page(&|row| group.pending.stored.get(row), &address, after, false).map(|(page, _)| page);
         match (found, after) {
             (Ok(found), Some(after)) if found.events.is_empty() => {
-                let until = self.now() + EVENTS_WAIT;
-                self.followers.by_key.entry(address).or_default().push(Waiting { after, until, reply });
+                let until = group.now() + EVENTS_WAIT;
+                self.by_key.entry(address).or_default().push(Waiting { after, until, reply });
             }
             // The next leader can read them.
-            (Err(_), _) if self.pending.stored.is_damaged() => reply.send(Err(Fault::Busy)),
-            (found, _) => reply.send(found.map_err(Fault::Error).and_then(|found| encoded(&found))),
+            (Err(_), _) if group.pending.stored.is_damaged() => reply.send(Err(Fault::Busy)),
+            (found, _) => {
+                reply.send(found.map_err(Fault::Error).and_then(|found| ReadEvents::answer(&found)))
+            }
         }
     }
 
-    pub(super) fn wake_followers(&mut self, row: &[u8]) {
+    pub(super) fn wake_followers(&mut self, group: &LedGroup, row: &[u8]) {
         let Some(address) = Address::of_row(row) else { return };
-        for Waiting { after, reply, .. } in self.followers.by_key.remove(&address).unwrap_or_default() {
-            self.follow(address.clone(), Some(after), reply);
+        for Waiting { after, reply, .. } in self.by_key.remove(&address).unwrap_or_default() {
+            self.follow(group, address.clone(), Some(after), reply);
         }
     }
+}
+
+pub(super) fn add_events(
+    group: &LedGroup,
+    address: &Address,
+    effects: &Effects,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    if effects.events.is_empty() && !effects.deletes {
+        return Ok(());
+    }
+    let row = address.newest_event();
+    let mut newest: u64 = group.pending.get(&row)?.as_deref().map_or(Ok(0), parse)?;
+
+    for json in &effects.events {
+        newest += 1;
+        changes.insert(address.event(newest), Some(json.clone().into()));
+        changes.extend((newest > EVENTS_KEPT).then(|| (address.event(newest - EVENTS_KEPT), None)));
+    }
+
+    if effects.deletes && newest > 0 {
+        // The events of an earlier life of the key must not pass for those of this one.
+        let mark = address.event(DELETED_THROUGH);
+        let earlier = group.pending.read::<u64>(&mark)?.unwrap_or(0);
+        if earlier == newest {
+            return Ok(());
+        }
+        changes.extend(kept(earlier).map(|id| (address.event(id), None)));
+        changes.insert(mark, Some(stored(&newest)?.into()));
+    }
+
+    // The number outlasts a deletion, so that no id is used twice.
+    if newest > 0 {
+        let expiry = effects
+            .deletes
+            .then(|| rows::at_time(rows::EXPIRY, group.now_ms() + KEPT_AFTER_DELETION_MS, &row));
+        for row in expiry.into_iter().chain([row]) {
+            changes.insert(row, Some(stored(&newest)?.into()));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn newest_event(group: &LedGroup, address: &Address) -> Result<u64, StoreError> {
+    Ok(group.pending.read(&address.newest_event())?.unwrap_or(0))
+}
+
+/// `changes` delete a key. Its state and collections stay for as long as its events, if those have a guard.
+pub(super) fn keep_state_for_guard(
+    group: &LedGroup,
+    address: &Address,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let kind = group.host.entities().get(address.entity());
+    let is_guarded = kind.is_some_and(|kind| matches!(kind.events.allow, Allow::Guard(..)));
+    if !is_guarded || !changes.contains_key(&address.event(DELETED_THROUGH)) {
+        return Ok(());
+    }
+
+    let expiry = |row: &[u8], after_ms| rows::at_time(rows::EXPIRY, group.now_ms() + after_ms, row);
+    let row = address.deleted_state(group.pending.read_after(changes, &address.newest_event())?.unwrap_or(0));
+    changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS), Some(Bytes::new()));
+    changes.insert(row, group.pending.get(&address.state())?);
+
+    // The elements go after the state, so that a guard never sees a part of them.
+    let garbage = Vec::from_iter(changes.keys().filter(|row| row[0] == rows::GARBAGE).cloned());
+    for row in garbage {
+        changes.remove(&row);
+        changes.insert(expiry(&row, KEPT_AFTER_DELETION_MS + 1), Some(Bytes::new()));
+    }
+    Ok(())
+}
+
+/// An operator's deletion also removes what a method's deletion has left for the guard.
+pub(super) fn drop_state_for_guard(
+    group: &LedGroup,
+    address: &Address,
+    changes: &mut Changes,
+) -> Result<(), StoreError> {
+    let through = group.pending.read(&address.event(DELETED_THROUGH))?;
+    changes.extend(through.map(|through| (address.deleted_state(through), None)));
+    Ok(())
+}
+
+/// Followers find a gap, and read the state again.
+pub(super) fn skip_event(
+    group: &LedGroup,
+    address: &Address,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    if let Some(newest) = group.pending.read::<u64>(&address.newest_event())? {
+        changes.insert(address.newest_event(), Some(stored(&(newest + 1))?.into()));
+        changes.extend(kept(newest).map(|id| (address.event(id), None)));
+    }
+    Ok(())
 }

@@ -2,7 +2,8 @@
 //! some node asks.
 
 use super::pending::Pending;
-use crate::call::protocol::{Answer, Changed, EVENTS_WAIT, Fault, ReplyTo, Tick, encoded};
+use crate::call::wire::protocol::{Answer, Changed, EVENTS_WAIT, Fault, ReplyTo, Tick};
+use crate::call::wire::requests::{AwaitChanges, Question};
 use crate::store::rows::{Address, NEWEST_EVENT, RUNS, STATE};
 use crate::store::view::Changes;
 use ringwork_core::knobs;
@@ -26,7 +27,7 @@ fn wanted<'a>(only: Option<&[u32]>, hashes: impl Iterator<Item = &'a u32>) -> BT
 }
 
 fn answer(position: Tick, hashes: Option<BTreeSet<u32>>) -> Answer {
-    encoded(&Changed { position, hashes: hashes.map(Vec::from_iter) })
+    AwaitChanges::answer(&Changed { position, hashes: hashes.map(Vec::from_iter) })
 }
 
 #[derive(Default)]

@@ -1,12 +1,14 @@
 //! Runs guards, and reads for subscriptions.
 
 use super::author_code::Permit;
-use super::{Leader, events};
-use crate::call::following::unwatchable;
-use crate::call::method::{Allow, Guarding, Method};
-use crate::call::protocol::{Call, Content, EVENTS, Fault, Guest, Observed, Purpose, Visit, encoded};
+use super::{Leader, author_code, events, presence};
+use crate::call::api::following::unwatchable;
+use crate::call::api::method::{Allow, Guarding, Method};
+use crate::call::wire::protocol::{Call, Content, EVENTS, Fault, Guest, Observed, Purpose, Visit};
+use crate::call::wire::requests::{Observe, Question};
 use crate::error::{EntityError, panic_text};
 use bytes::Bytes;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;
 use ringwork_http::front::problem::quoted;
@@ -39,7 +41,7 @@ impl Leader {
             return Err(EntityError::Denied.into());
         }
 
-        let exists = || self.pending.get(&call.address.state()).map(|state| state.is_some());
+        let exists = || self.group.pending.get(&call.address.state()).map(|state| state.is_some());
         let content = match purpose {
             Purpose::Call { may_create: false } if method.writes && !exists()? => {
                 return Err(EntityError::NewKey.into());
@@ -47,7 +49,9 @@ impl Leader {
             Purpose::Call { .. } => return Ok(None),
             // The key may have been told, or deleted, while this call waited.
             Purpose::Presence { row, is_here } => {
-                return Ok((!self.is_news(&call.address, row, *is_here)?).then(Blob::default));
+                return Ok(
+                    (!presence::is_news(&self.group, &call.address, row, *is_here)?).then(Blob::default)
+                );
             }
             Purpose::Guards => Content::None,
             // The caller's version of the method may differ from this one.
@@ -56,7 +60,8 @@ impl Leader {
             Purpose::SharedRead => self.content(call, method, permit, false)?,
         };
 
-        let has_presence = call.guest().is_some() && self.presence_of(&call.address).is_some();
+        let has_presence =
+            call.guest().is_some() && presence::presence_of(&self.group, &call.address).is_some();
         self.observed(allowed, content, has_presence)
     }
 
@@ -67,7 +72,13 @@ impl Leader {
         has_presence: bool,
     ) -> Result<Option<Blob>, Fault> {
         self.observations += 1;
-        encoded(&Observed { at: (self.term, self.observations), allowed, content, has_presence }).map(Some)
+        Observe::answer(&Observed {
+            at: (self.group.term, self.observations),
+            allowed,
+            content,
+            has_presence,
+        })
+        .map(Some)
     }
 
     /// The events that a guest lacks up to a deletion, if the guard would have admitted them just before it.
@@ -80,12 +91,12 @@ impl Leader {
         let address = &call.address;
         if call.guest().is_some()
             && let Some(after) = events_after(call)?
-            && let Some(newest) = self.pending.read::<u64>(&address.event(events::DELETED_THROUGH))?
+            && let Some(newest) = self.group.pending.read::<u64>(&address.event(events::DELETED_THROUGH))?
             && after < newest
-            && let Some(state) = self.pending.get(&address.deleted_state(newest))?
+            && let Some(state) = self.group.pending.get(&address.deleted_state(newest))?
             && self.guard(call, method, guests, Some(state))? == [true]
         {
-            let page = events::page_through(&|row| self.pending.get(row), address, after, newest)?;
+            let page = events::page_through(&|row| self.group.pending.get(row), address, after, newest)?;
             return Ok(Some(Content::Events { page, newest }));
         }
         Ok(None)
@@ -101,8 +112,12 @@ impl Leader {
         if method.name == EVENTS {
             let is_guarded =
                 matches!(method.allow, Allow::Guard(..)) && (!is_own_read || call.guest().is_some());
-            let (page, newest) =
-                events::page(&|row| self.pending.get(row), &call.address, events_after(call)?, is_guarded)?;
+            let (page, newest) = events::page(
+                &|row| self.group.pending.get(row),
+                &call.address,
+                events_after(call)?,
+                is_guarded,
+            )?;
             return Ok(Content::Events { page, newest });
         }
         if method.is_async || method.writes {
@@ -130,24 +145,23 @@ impl Leader {
             Allow::Guard(name, guard) => (name, guard),
             Allow::Nobody => {
                 let (node, method) = (&self.local.node.name, method.name.trim_start_matches('\0'));
-                let why = format!(
-                    "at node {node}, {method} of {entity} has no `allow`; does it run another version?"
-                );
+                let why =
+                    format!("at node {node}, {method} of {entity} has no `allow`; {}", Reason::OtherVersion);
                 return Err(EntityError::Refused(why).into());
             }
         };
 
         // The quarantine bars the guard for all visitors of the key, or each of them could crash a node.
-        let permit = self.admit(&call.address, name, 0).map_err(|barred| {
+        let permit = author_code::admit(&self.local, &call.address, name, 0).map_err(|barred| {
             if barred.is_brief { Fault::Busy } else { EntityError::Refused(barred.why).into() }
         })?;
-        let mut input = self.input(call, None)?;
-        self.show_jobs(call, &mut input);
+        let mut input = author_code::input(&self.local, &self.shared, &self.group, call, None)?;
+        author_code::show_jobs(&self.group, call, &mut input);
         input.stored = deleted.or(input.stored);
         // A shared read begins with its slowest subscriber. Those who may not read from there read by themselves.
         input.context.last_event_id = match events_after(call)? {
             Some(after) => after,
-            None => self.newest_event(&call.address)?,
+            None => events::newest_event(&self.group, &call.address)?,
         };
 
         let access = input.access.clone();

@@ -1,13 +1,13 @@
 //! Converts keys in the background: those whose state has a new version but whose elements do not, and on an
 //! operator's request all others. Untouched keys are otherwise left alone, so that a deploy can be rolled back.
 
-use super::Leader;
-use super::calls::Invocation;
+use super::led_group::LedGroup;
 use super::mode::Work;
-use crate::call::method::MIGRATE;
-use crate::call::migration::{self, Stepped};
-use crate::call::protocol::{Answer, Call, Fault, Identity, ReplyTo};
-use crate::call::state;
+use super::scheduler::{BackgroundWork, OwnCall, Step};
+use crate::call::api::method::MIGRATE;
+use crate::call::api::migration::{self, Stepped};
+use crate::call::api::state;
+use crate::call::wire::protocol::{Answer, Fault};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::store::migrations::{self, KeyProgress, Search};
@@ -18,7 +18,7 @@ use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{codec, stored};
 use ringwork_platform::locks::locked;
-use ringwork_platform::time::Moment;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -35,24 +35,24 @@ pub(super) struct Migrations {
     keys_from: Option<Bytes>,
     may_have_search: bool,
     /// The keys whose step waits behind an `async` method.
-    queued: std::collections::BTreeSet<Address>,
+    queued: BTreeSet<Address>,
+    /// The rows of the keys that the running turn has yet to look at.
+    turn: VecDeque<Bytes>,
 }
 
 impl Migrations {
-    pub(super) fn new(has_raised_versions: bool) -> Self {
+    pub(super) fn new(group: &LedGroup) -> Self {
+        let has_raised_versions = group.host.entities().values().any(|kind| kind.version > 1);
         Self {
             keys_from: has_raised_versions.then(|| migrations::KEYS.into()),
             may_have_search: has_raised_versions,
-            queued: Default::default(),
+            queued: BTreeSet::new(),
+            turn: VecDeque::new(),
         }
     }
 
-    pub(super) fn has_work(&self) -> bool {
-        self.keys_from.is_some() || self.may_have_search
-    }
-
     /// Takes a row that was stored, and returns whether it asks for a step. So a key has one step under way at most.
-    pub(super) fn note(&mut self, row: &Bytes) -> bool {
+    fn note(&mut self, row: &Bytes) -> bool {
         let is_of_key = row.starts_with(migrations::KEYS);
         if is_of_key {
             self.keys_from = self.keys_from.take().into_iter().chain([row.clone()]).min();
@@ -62,96 +62,56 @@ impl Migrations {
         self.may_have_search |= is_search;
         is_of_key || is_search
     }
-}
 
-impl Leader {
-    /// Has a key converted, unless that has begun. One that has failed is tried again only with `retries`.
-    pub(super) fn want_migration(
-        &self,
-        address: &Address,
-        retries: bool,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let row = migrations::key_row(address.parts());
-        let known: Option<KeyProgress> = self.pending.read(&row)?;
-        if known.is_none_or(|known| retries && known.failure.is_some()) {
-            changes.insert(row, Some(stored(&KeyProgress::default())?.into()));
-        }
-        Ok(())
-    }
+    /// Goes on with a turn until a key needs a call.
+    fn next_call(&mut self, step: &mut Step<'_>) -> Result<Option<OwnCall>, EntityError> {
+        if step.calls_made == 0 {
+            debug_assert!(self.turn.is_empty(), "the last turn has not ended");
+            let Some(first) = self.keys_from.clone() else {
+                return self.search_keys(step.group).map(|()| None);
+            };
 
-    /// Has all keys of an entity converted.
-    pub(super) fn begin_migration(&mut self, entity: &str, version: u32) -> Result<(), EntityError> {
-        self.check(Work::Write)?;
-        if self.local.entities.get(entity).is_none_or(|kind| kind.version != version) {
-            let node = &self.local.node.name;
-            return Err(EntityError::Refused(format!(
-                "node {node} runs another version of {entity}; finish the deploy"
-            )));
+            let range = KeyRange { start: Bound::Included(first), ..KeyRange::prefix(migrations::KEYS) };
+            self.turn = step.group.pending.stored.keys(&range, TURN_KEYS)?.into();
+            self.keys_from = self.turn.get(TURN_KEYS - 1).map(|last| join(&[last, &[0]]));
         }
 
-        // No key can be older than the first version.
-        let search =
-            Search { version, next: (version > 1).then(|| Blob(rows::states(entity, ""))), keys_found: 0 };
-        self.pending.write([(migrations::search_row(entity), Some(stored(&search)?.into()))].into());
-        Ok(())
-    }
-
-    pub(super) fn migrate(&mut self) -> Result<(), EntityError> {
-        if !self.migrations.has_work() || !self.may(Work::Write) {
-            return Ok(());
-        }
-        let begun = self.now();
-        if begun < *locked(&self.local.migration_step_at) {
-            return Ok(());
-        }
-
-        let done = match self.migrations.keys_from.clone() {
-            Some(first) => self.step_keys(first, begun + TURN_WITHIN),
-            None => self.search_keys(),
-        };
-
-        let ended = self.now();
-        *locked(&self.local.migration_step_at) = ended + ended.saturating_sub(begun) * PAUSE_FACTOR;
-        done
-    }
-
-    fn step_keys(&mut self, first: Bytes, until: Moment) -> Result<(), EntityError> {
-        let range = KeyRange { start: Bound::Included(first), ..KeyRange::prefix(migrations::KEYS) };
-        let rows = self.pending.stored.keys(&range, TURN_KEYS)?;
-        self.migrations.keys_from = rows.get(TURN_KEYS - 1).map(|last| join(&[last, &[0]]));
-
-        for (number, row) in rows.iter().enumerate() {
-            if number > 0 && self.now() > until {
-                self.migrations.note(row);
-                break;
+        // The first key is looked at however late it is.
+        let mut is_first = step.calls_made == 0;
+        while let Some(row) = self.turn.front().cloned()
+            && (std::mem::take(&mut is_first) || step.group.now() <= step.begun + TURN_WITHIN)
+        {
+            let call = self.step_key(step.group, &row)?;
+            self.turn.pop_front();
+            if call.is_some() {
+                return Ok(call);
             }
-            self.step_key(row).inspect_err(|_| _ = self.migrations.note(row))?;
         }
-        Ok(())
+        Ok(None)
     }
 
-    fn step_key(&mut self, row: &Bytes) -> Result<(), EntityError> {
-        let address = migrations::address_of(row).filter(|it| self.local.entities.contains_key(it.entity()));
-        let Some(address) = address.filter(|_| self.pending.unstored(row).is_none()) else { return Ok(()) };
-        let progress = self.pending.read::<KeyProgress>(row)?;
-        let Some(progress) = progress.filter(|it| it.failed_in_term != Some(self.term)) else {
-            return Ok(());
+    fn step_key(&mut self, group: &LedGroup, row: &Bytes) -> Result<Option<OwnCall>, EntityError> {
+        let address =
+            migrations::address_of(row).filter(|it| group.host.entities().contains_key(it.entity()));
+        let Some(address) = address.filter(|_| group.pending.unstored(row).is_none()) else {
+            return Ok(None);
+        };
+        let progress = group.pending.read::<KeyProgress>(row)?;
+        let Some(progress) = progress.filter(|it| it.failed_in_term != Some(group.term)) else {
+            return Ok(None);
         };
 
         // It waits for its turn like any other call, because an `async` method may have the key.
         let arguments = codec::encode(&progress)?.into();
-        if !self.migrations.queued.insert(address.clone()) {
-            return Ok(());
+        if !self.queued.insert(address.clone()) {
+            return Ok(None);
         }
-        let call = Call::new(address, MIGRATE.to_owned(), arguments, Identity::Call(self.fresh_call_id()));
-        self.call(Invocation::new(call, self.now(), Duration::MAX, ReplyTo::default()));
-        Ok(())
+        Ok(Some(OwnCall { address, method: MIGRATE.to_owned(), arguments, visit: None }))
     }
 
     /// Stores how far a key has come. If that is lost, the step is repeated, and finds its elements converted.
-    pub(super) fn end_migration_step(&mut self, address: &Address, answer: Answer) {
-        self.migrations.queued.remove(address);
+    pub(super) fn end_migration_step(&mut self, group: &mut LedGroup, address: &Address, answer: Answer) {
+        self.queued.remove(address);
 
         let row = migrations::key_row(address.parts());
         let is_lasting = |error: &EntityError| match error {
@@ -162,7 +122,7 @@ impl Leader {
             Ok(stepped) => stepped,
             Err(Fault::Error(error)) if is_lasting(&error) => Stepped::Failed(error.to_string()),
             Err(_) => {
-                self.migrations.note(&row);
+                self.note(&row);
                 return;
             }
         };
@@ -170,31 +130,32 @@ impl Leader {
         let progress = match stepped {
             Stepped::Unfinished(progress) => Some(progress),
             Stepped::Finished => {
-                locked(&self.local.notices).remove(address, |concern| concern == Concern::Unmigrated);
+                locked(group.host.notices()).remove(address, |concern| concern == Concern::Unmigrated);
                 None
             }
             Stepped::Failed(why) => {
-                self.local.notice(Concern::Unmigrated, address, &why);
+                group.notice(Concern::Unmigrated, address, &why);
                 Some(KeyProgress {
                     failure: Some(why),
-                    failed_in_term: Some(self.term),
+                    failed_in_term: Some(group.term),
                     ..KeyProgress::default()
                 })
             }
         };
 
-        self.local.counters.migration_steps.fetch_add(1, Relaxed);
+        group.host.counters().migration_steps.fetch_add(1, Relaxed);
         // Texts and numbers can always be encoded.
         if let Ok(value) = progress.as_ref().map(stored).transpose() {
-            self.pending.write([(row, value.map(Bytes::from))].into());
+            group.pending.write([(row, value.map(Bytes::from))].into());
         }
     }
 
     /// Looks at the next states of each entity that an operator wants converted.
-    fn search_keys(&mut self) -> Result<(), EntityError> {
-        for kind in self.local.clone().entities.values().filter(|kind| kind.version > 1) {
+    fn search_keys(&mut self, group: &mut LedGroup) -> Result<(), EntityError> {
+        for kind in group.host.clone().entities().values().filter(|kind| kind.version > 1) {
             let row = migrations::search_row(kind.name);
-            let search = self.pending.read::<Search>(&row)?.filter(|_| self.pending.unstored(&row).is_none());
+            let search =
+                group.pending.read::<Search>(&row)?.filter(|_| group.pending.unstored(&row).is_none());
             let Some(mut search) = search.filter(|search| search.version == kind.version) else { continue };
             let Some(first) = search.next.take() else { continue };
 
@@ -202,19 +163,87 @@ impl Leader {
                 start: Bound::Included(first.0),
                 ..KeyRange::prefix(&rows::states(kind.name, ""))
             };
-            let page = self.pending.stored.page(&range, SEARCHED_BYTES)?;
+            let page = group.pending.stored.page(&range, SEARCHED_BYTES)?;
             let outdated = page.rows.iter().filter(|(_, state)| migration::is_outdated(state, kind.version));
 
             let mut changes = Changes::new();
             for address in outdated.filter_map(|(row, _)| Address::of_row(row)) {
-                self.want_migration(&address, true, &mut changes)?;
+                want_migration(group, &address, true, &mut changes)?;
                 search.keys_found += 1;
             }
             changes.insert(row, Some(stored(&Search { next: page.next, ..search })?.into()));
-            self.pending.write(changes);
+            group.pending.write(changes);
         }
 
-        self.migrations.may_have_search = false;
+        self.may_have_search = false;
         Ok(())
     }
+}
+
+impl BackgroundWork for Migrations {
+    fn subject(&self) -> &'static str {
+        "migrations"
+    }
+
+    fn has_work(&self) -> bool {
+        self.keys_from.is_some() || self.may_have_search
+    }
+
+    fn note_stored(&mut self, row: &Bytes) -> bool {
+        row.first() == Some(&rows::DERIVED) && self.note(row)
+    }
+
+    fn step(&mut self, step: &mut Step<'_>) -> Result<Option<OwnCall>, EntityError> {
+        let group = &*step.group;
+        let may_begin = || {
+            self.has_work() && group.may(Work::Write) && step.begun >= *locked(group.host.migration_step_at())
+        };
+        if step.calls_made == 0 && !may_begin() {
+            return Ok(None);
+        }
+
+        let next = self.next_call(step);
+        if !matches!(next, Ok(Some(_))) {
+            // The next turn begins with the first key that this one has left.
+            if let Some(row) = std::mem::take(&mut self.turn).front() {
+                self.note(row);
+            }
+            let ended = step.group.now();
+            *locked(step.group.host.migration_step_at()) =
+                ended + ended.saturating_sub(step.begun) * PAUSE_FACTOR;
+        }
+        next
+    }
+}
+
+/// Has a key converted, unless that has begun. One that has failed is tried again only with `retries`.
+pub(super) fn want_migration(
+    group: &LedGroup,
+    address: &Address,
+    retries: bool,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let row = migrations::key_row(address.parts());
+    let known: Option<KeyProgress> = group.pending.read(&row)?;
+    if known.is_none_or(|known| retries && known.failure.is_some()) {
+        changes.insert(row, Some(stored(&KeyProgress::default())?.into()));
+    }
+    Ok(())
+}
+
+/// Has all keys of an entity converted.
+pub(super) fn begin_migration(group: &mut LedGroup, entity: &str, version: u32) -> Result<(), EntityError> {
+    group.check(Work::Write)?;
+    if group.host.entities().get(entity).is_none_or(|kind| kind.version != version) {
+        let node = group.host.name();
+        return Err(EntityError::Refused(format!(
+            "node {node} runs another version of {entity}; finish the deploy"
+        )));
+    }
+
+    // No key can be older than the first version.
+    let search =
+        Search { version, next: (version > 1).then(|| Blob(rows::states(entity, ""))), keys_found: 0 };
+    group.pending.write([(migrations::search_row(entity), Some(stored(&search)?.into()))].into());
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Whether a group serves, is being backed up or restored, is a standby or is closed, and which work may run then.
 //! These rules do no I/O: the leader stores the rows, and supplies the time.
 
-use crate::call::protocol::Lags;
+use crate::call::wire::protocol::Lags;
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::archive::{Reader, Standby};

@@ -4,8 +4,8 @@
 //! and because a leader's entries are committed in order or not at all. So one key handles many calls in a round.
 
 use super::expiring::Expiring;
-use crate::call::caller::Caller;
-use crate::call::protocol::{Answer, Read, ReplyTo};
+use super::host::Host;
+use crate::call::wire::protocol::{Answer, Read, ReplyTo};
 use crate::group::scan::SharedScan;
 use crate::mutant::{Mutant, planted};
 use crate::raft::{Replica, Ticket};
@@ -39,7 +39,7 @@ pub(super) enum Deferred {
     /// Begins the `async` method that has locked this key.
     Begin(Address),
     Scan(Arc<SharedScan>),
-    Run(super::flows::Commit),
+    Run(super::turns::Commit),
 }
 
 /// What becomes one entry.
@@ -60,7 +60,7 @@ pub(super) struct Batch {
 
 /// The [cuts](crate::store::archive) of a group that an archive follows.
 pub(super) struct Cuts {
-    pub(super) caller: Arc<Caller>,
+    pub(super) host: Arc<dyn Host>,
     /// That of the last entry, and that of the last change that an archive needs.
     pub(super) present: u64,
     pub(super) changed: u64,
@@ -175,8 +175,8 @@ impl Pending {
 
     /// Each second has a cut of its own, so an archive that catches up can still restore any of them.
     fn enter_cut(&mut self, changes: &Changes) {
-        let Some(Cuts { caller, present, changed }) = &mut self.cuts else { return };
-        let cut = caller.cut.raise(caller.node.clock.wall_ms() / 1000 * 1000);
+        let Some(Cuts { host, present, changed }) = &mut self.cuts else { return };
+        let cut = host.cut().raise(host.now_ms() / 1000 * 1000);
         debug_assert!(cut >= *present, "the node knows the cuts of the groups that it leads");
 
         if changes.keys().any(|row| is_backed_up(row)) {

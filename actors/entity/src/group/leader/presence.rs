@@ -1,11 +1,11 @@
 //! Tells keys which visitors have come and gone. Who is present is only in memory, as the nodes report it. What a key
 //! has been told is in rows. Each difference becomes a call, so a new leader or a restored cluster corrects it.
 
-use super::Leader;
-use super::calls::Invocation;
+use super::led_group::LedGroup;
 use super::mode::Work;
-use crate::call::method::TellPresence;
-use crate::call::protocol::{Call, Identity, PresenceReport, Purpose, ReplyTo, Visit};
+use super::scheduler::{BackgroundWork, OwnCall, Step};
+use crate::call::api::method::TellPresence;
+use crate::call::wire::protocol::{Call, PresenceReport, Purpose, Visit};
 use crate::error::EntityError;
 use crate::store::rows::{Address, PRESENT, between, join};
 use crate::store::view::Changes;
@@ -46,13 +46,15 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    pub(super) const SUBJECT: &str = "presence";
+
     pub(super) fn new(now: Moment) -> Self {
         let mut sessions = Self::default();
         sessions.look_again(now);
         sessions
     }
 
-    pub(super) fn look_again(&mut self, now: Moment) {
+    fn look_again(&mut self, now: Moment) {
         (self.complete_at, self.cursor) = (now + SESSION_LASTS, Some(join(&[&[PRESENT]])));
         for row in Vec::from_iter(self.by_id.values().flat_map(|session| session.rows.iter().cloned())) {
             self.compare(now, row);
@@ -69,6 +71,7 @@ impl Sessions {
         self.forget(&row);
         self.due_at.insert(row.clone(), at);
         self.due.insert((at, row));
+        debug_assert_eq!(self.due.len(), self.due_at.len(), "both orders have the same rows");
     }
 
     /// Leaves a planned comparison as it is.
@@ -100,84 +103,57 @@ impl Sessions {
             .for_each(|row| self.compare_at(now + GONE_AFTER, row));
     }
 
+    /// Goes on through the rows of earlier leaders, once all nodes have had time to report.
+    fn compare_stored_rows(&mut self, group: &LedGroup, now: Moment) -> Result<(), EntityError> {
+        let Some(first) = self.cursor.clone().filter(|_| now >= self.complete_at) else { return Ok(()) };
+        let most = knobs::bound("rows in a step of presence", STEP_ROWS_MAX);
+        let rows = group.pending.stored.keys(&between(first, join(&[&[PRESENT + 1]])), most)?;
+
+        self.cursor = rows.last().map(|last| join(&[last, &[0]]));
+        rows.into_iter().for_each(|row| self.compare(now, row));
+        Ok(())
+    }
+
     fn rows_of(&self, address: &Address) -> impl Iterator<Item = &Bytes> {
         let range = KeyRange::prefix(&address.present(""));
         self.by_id.values().flat_map(move |session| session.rows.range::<[u8], _>(range.bounds()))
-    }
-}
-
-impl Leader {
-    pub(super) fn presence_of(&self, address: &Address) -> Option<TellPresence> {
-        self.local.entities.get(address.entity())?.presence
     }
 
     /// Adds what a call that writes has told its key, or has made it forget.
     pub(super) fn keep_presence(
         &mut self,
+        group: &LedGroup,
         call: &Call,
         deletes: bool,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         let address = &call.address;
-        if self.presence_of(address).is_none() {
+        if presence_of(group, address).is_none() {
             return Ok(());
         }
 
         if deletes {
-            let rows = self.pending.candidates(&KeyRange::prefix(&address.present("")), usize::MAX)?;
+            let rows = group.pending.candidates(&KeyRange::prefix(&address.present("")), usize::MAX)?;
             changes.extend(rows.into_iter().map(|row| (row, None)));
-        } else if self.pending.get(&address.state())?.is_none() {
-            for row in Vec::from_iter(self.sessions.rows_of(address).cloned()) {
-                self.sessions.compare_at(self.now(), row);
+        } else if group.pending.get(&address.state())?.is_none() {
+            for row in Vec::from_iter(self.rows_of(address).cloned()) {
+                self.compare_at(group.now(), row);
             }
         }
 
         if let Some(Visit { purpose: Purpose::Presence { row, is_here }, .. }) = call.visit.as_deref() {
             changes.insert(row.0.clone(), (*is_here && !deletes).then(Bytes::new));
-            self.sessions.compare(self.now(), row.0.clone());
+            self.compare(group.now(), row.0.clone());
         }
         Ok(())
     }
 
-    /// Looking creates no key: an open page would revive a deleted one, or make a new cluster refuse its restore.
-    pub(super) fn is_news(&self, address: &Address, row: &[u8], is_here: bool) -> Result<bool, EntityError> {
-        Ok(is_here != self.pending.get(row)?.is_some() && self.pending.get(&address.state())?.is_some())
-    }
-
-    pub(super) fn tell_presence(&mut self, now: Moment) -> Result<(), EntityError> {
-        self.sessions.end_silent_ones(now);
-        if let Some(first) = self.sessions.cursor.clone().filter(|_| now >= self.sessions.complete_at) {
-            let rows = self.pending.stored.keys(
-                &between(first, join(&[&[PRESENT + 1]])),
-                knobs::bound("rows in a step of presence", STEP_ROWS_MAX),
-            )?;
-            self.sessions.cursor = rows.last().map(|last| join(&[last, &[0]]));
-            for row in rows {
-                self.sessions.compare(now, row);
-            }
-        }
-
-        let until = self.now() + STEP_WITHIN;
-        while let Some((_, row)) = self.sessions.due.first().filter(|(at, _)| *at <= now).cloned()
-            && self.now() < until
-            && self.may(Work::Job)
-        {
-            // The call can fail, so the row is compared again.
-            self.sessions.compare_at(now + RETRY_AFTER, row.clone());
-            match self.presence_call(&row)? {
-                Some(call) => self.call(Invocation::new(call, now, Duration::MAX, ReplyTo::default())),
-                None => self.sessions.forget(&row),
-            }
-        }
-        Ok(())
-    }
-
-    fn presence_call(&mut self, row: &Bytes) -> Result<Option<Call>, EntityError> {
+    fn presence_call(&self, group: &LedGroup, row: &Bytes) -> Result<Option<OwnCall>, EntityError> {
         let Some(address) = Address::of_row(row).filter(|_| row[0] == PRESENT) else { return Ok(None) };
-        let Some(tell) = self.presence_of(&address) else { return Ok(None) };
+        let Some(tell) = presence_of(group, &address) else { return Ok(None) };
 
-        let is_here = self.sessions.by_id.values().any(|session| session.rows.contains(row));
-        if !self.is_news(&address, row, is_here)? {
+        let is_here = self.by_id.values().any(|session| session.rows.contains(row));
+        if !is_news(group, &address, row, is_here)? {
             return Ok(None);
         }
 
@@ -185,7 +161,57 @@ impl Leader {
         let action = tell(address.key(), visitor, is_here).into_action().map_err(EntityError::Failed)?;
         let visit =
             Visit { guests: Vec::new(), purpose: Purpose::Presence { row: Blob(row.clone()), is_here } };
-        let call = Call::new(address, action.name, action.body, Identity::Call(self.fresh_call_id()));
-        Ok(Some(Call { visit: Some(Box::new(visit)), ..call }))
+        Ok(Some(OwnCall {
+            address,
+            method: action.name,
+            arguments: action.body,
+            visit: Some(Box::new(visit)),
+        }))
     }
+}
+
+impl BackgroundWork for Sessions {
+    fn subject(&self) -> &'static str {
+        Self::SUBJECT
+    }
+
+    fn note_restore(&mut self, now: Moment) {
+        self.look_again(now);
+    }
+
+    fn step(&mut self, step: &mut Step<'_>) -> Result<Option<OwnCall>, EntityError> {
+        let group = &*step.group;
+        let now = step.begun;
+        if step.calls_made == 0 {
+            self.end_silent_ones(now);
+            self.compare_stored_rows(group, now)?;
+        }
+
+        while let Some((_, row)) = self.due.first().filter(|(at, _)| *at <= now).cloned()
+            && group.now() < now + STEP_WITHIN
+            && group.may(Work::Job)
+        {
+            // The call can fail, so the row is compared again.
+            self.compare_at(now + RETRY_AFTER, row.clone());
+            match self.presence_call(group, &row)? {
+                None => self.forget(&row),
+                call => return Ok(call),
+            }
+        }
+        Ok(None)
+    }
+}
+
+pub(super) fn presence_of(group: &LedGroup, address: &Address) -> Option<TellPresence> {
+    group.host.entities().get(address.entity())?.presence
+}
+
+/// Looking creates no key: an open page would revive a deleted one, or make a new cluster refuse its restore.
+pub(super) fn is_news(
+    group: &LedGroup,
+    address: &Address,
+    row: &[u8],
+    is_here: bool,
+) -> Result<bool, EntityError> {
+    Ok(is_here != group.pending.get(row)?.is_some() && group.pending.get(&address.state())?.is_some())
 }

@@ -3,9 +3,11 @@
 //! Only the first message of a queue is a job. Its attempt takes those behind it along, and the entry that removes the
 //! delivered ones makes the next one a job. A repeat does no harm, because each message has its own receipt.
 
-use super::Leader;
-use crate::call::caller::Caller;
-use crate::call::protocol::{Call, Delivered, Identity, Task};
+use super::led_group::LedGroup;
+use super::{Leader, stored_jobs, traces};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::{Call, Delivered, Identity};
+use crate::call::wire::requests::Deliver;
 use crate::error::EntityError;
 use crate::store::disk::parse;
 use crate::store::jobs::{Queue, Queued};
@@ -14,9 +16,10 @@ use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_cluster::context::entity_hooks;
 use ringwork_cluster::outbox::attempt;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::knobs;
 use ringwork_core::module::outbox::{ATTEMPT_WITHIN, Action, Job};
-use ringwork_core::wire::{codec, stored};
+use ringwork_core::wire::stored;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,115 +60,120 @@ pub(super) async fn deliver_batch(
     head: &Job,
     calls: Vec<Call>,
 ) -> Result<Delivered, EntityError> {
-    let had_no_answer = head.error().is_some_and(|why| why == EntityError::Unknown.to_string());
+    let had_no_answer = head.error().and_then(Reason::of) == Some(Reason::NoAnswerInTime);
     let within = if had_no_answer || head.attempts() > 0 { LONG_ATTEMPT_WITHIN } else { ATTEMPT_WITHIN };
     let group = caller.layout().await?.group_of(&calls[0].address);
-    Ok(codec::decode(&caller.run(group, Task::Messages(calls), within).await?)?)
+    caller.ask_within(group, Deliver { calls }, within).await
+}
+
+pub(super) fn enqueue(
+    group: &LedGroup,
+    address: &Address,
+    message: Queued,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let Some(row) = queue_row(address, &message.job) else { return Ok(()) };
+    let Some(mut queue) = group.pending.read_after::<Queue>(changes, &row)? else {
+        return put_head(group, address, row, Queue::default(), message, changes);
+    };
+
+    changes.insert(queued(&row, queue.waiting.end), Some(stored(&message)?.into()));
+    queue.waiting.end += 1;
+
+    // A recovered group, or a leader of an earlier release, may have removed the job alone.
+    if !changes.contains_key(&row) && group.pending.get(&address.message(queue.head))?.is_none() {
+        return advance_queue(group, address, row, queue, changes);
+    }
+    changes.insert(row, Some(stored(&queue)?.into()));
+    Ok(())
+}
+
+fn put_head(
+    group: &LedGroup,
+    address: &Address,
+    row: Bytes,
+    queue: Queue,
+    head: Queued,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let Queued { job, is_strict } = head;
+    let queue = Queue { head: job.id(), is_strict, sent_ms: job.due_ms().unwrap_or_default(), ..queue };
+    changes.insert(row, Some(stored(&queue)?.into()));
+    stored_jobs::put_job(group, address, &job, None, changes)
+}
+
+/// Makes the first waiting message a job, or removes the queue.
+fn advance_queue(
+    group: &LedGroup,
+    address: &Address,
+    row: Bytes,
+    mut queue: Queue,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    // Rows are only missing after the recovery of a damaged group.
+    while let Some(next) = queue.waiting.next().map(|number| queued(&row, number)) {
+        if let Some(message) = group.pending.read_after(changes, &next)? {
+            changes.insert(next, None);
+            return put_head(group, address, row, queue, message, changes);
+        }
+    }
+    changes.insert(row, None);
+    Ok(())
+}
+
+fn queue_behind(
+    group: &LedGroup,
+    address: &Address,
+    head: &Job,
+) -> Result<Option<(Bytes, Queue)>, EntityError> {
+    let Some(row) = queue_row(address, head) else { return Ok(None) };
+    Ok(group.pending.read::<Queue>(&row)?.filter(|queue| queue.head == head.id()).map(|queue| (row, queue)))
+}
+
+/// Lets the next message go when an operator has dropped this one.
+pub(super) fn leave_queue(
+    group: &LedGroup,
+    address: &Address,
+    job: &Job,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    queue_behind(group, address, job)?
+        .map_or(Ok(()), |(row, queue)| advance_queue(group, address, row, queue, changes))
+}
+
+/// A job and the committed messages behind it; `None` if it is not the first of a queue.
+pub(super) fn batch_of(
+    group: &LedGroup,
+    address: &Address,
+    head: &Job,
+) -> Result<Option<Vec<Call>>, EntityError> {
+    let Some((row, queue)) = queue_behind(group, address, head)?.filter(|_| group.upgrade.is_ok()) else {
+        return Ok(None);
+    };
+    let end = queue.waiting.end.min(queue.waiting.start + 2 * queue.delivered + BATCH_GROWTH);
+    let range = rows::between(queued(&row, queue.waiting.start), queued(&row, end));
+    let page =
+        group.pending.stored.page(&range, knobs::bound("KiB of a batch of messages", BATCH_KIB) * 1024)?;
+
+    let caused_call = |job: &Job| {
+        call_of(job).map(|call| Call { cause: traces::cause_of(group, address, job.id()), ..call })
+    };
+    let mut calls = vec![caused_call(head)?];
+    for (_, message) in page.rows {
+        calls.push(caused_call(&parse::<Queued>(&message)?.job)?);
+    }
+    Ok(Some(calls))
 }
 
 impl Leader {
-    pub(super) fn enqueue(
-        &self,
-        address: &Address,
-        message: Queued,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let Some(row) = queue_row(address, &message.job) else { return Ok(()) };
-        let Some(mut queue) = self.pending.read_after::<Queue>(changes, &row)? else {
-            return self.put_head(address, row, Queue::default(), message, changes);
-        };
-
-        changes.insert(queued(&row, queue.waiting.end), Some(stored(&message)?.into()));
-        queue.waiting.end += 1;
-
-        // A recovered group, or a leader of an earlier release, may have removed the job alone.
-        if !changes.contains_key(&row) && self.pending.get(&address.message(queue.head))?.is_none() {
-            return self.advance_queue(address, row, queue, changes);
-        }
-        changes.insert(row, Some(stored(&queue)?.into()));
-        Ok(())
-    }
-
-    fn put_head(
-        &self,
-        address: &Address,
-        row: Bytes,
-        queue: Queue,
-        head: Queued,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let Queued { job, is_strict } = head;
-        let queue = Queue { head: job.id(), is_strict, sent_ms: job.due_ms().unwrap_or_default(), ..queue };
-        changes.insert(row, Some(stored(&queue)?.into()));
-        self.put_job(address, &job, None, changes)
-    }
-
-    /// Makes the first waiting message a job, or removes the queue.
-    fn advance_queue(
-        &self,
-        address: &Address,
-        row: Bytes,
-        mut queue: Queue,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        // Rows are only missing after the recovery of a damaged group.
-        while let Some(next) = queue.waiting.next().map(|number| queued(&row, number)) {
-            if let Some(message) = self.pending.read_after(changes, &next)? {
-                changes.insert(next, None);
-                return self.put_head(address, row, queue, message, changes);
-            }
-        }
-        changes.insert(row, None);
-        Ok(())
-    }
-
-    fn queue_behind(&self, address: &Address, head: &Job) -> Result<Option<(Bytes, Queue)>, EntityError> {
-        let Some(row) = queue_row(address, head) else { return Ok(None) };
-        Ok(self
-            .pending
-            .read::<Queue>(&row)?
-            .filter(|queue| queue.head == head.id())
-            .map(|queue| (row, queue)))
-    }
-
-    /// Lets the next message go when an operator has dropped this one.
-    pub(super) fn leave_queue(
-        &self,
-        address: &Address,
-        job: &Job,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        self.queue_behind(address, job)?
-            .map_or(Ok(()), |(row, queue)| self.advance_queue(address, row, queue, changes))
-    }
-
-    /// A job and the committed messages behind it; `None` if it is not the first of a queue.
-    pub(super) fn batch_of(&self, address: &Address, head: &Job) -> Result<Option<Vec<Call>>, EntityError> {
-        let Some((row, queue)) = self.queue_behind(address, head)?.filter(|_| self.upgrade.is_ok()) else {
-            return Ok(None);
-        };
-        let end = queue.waiting.end.min(queue.waiting.start + 2 * queue.delivered + BATCH_GROWTH);
-        let range = rows::between(queued(&row, queue.waiting.start), queued(&row, end));
-        let page =
-            self.pending.stored.page(&range, knobs::bound("KiB of a batch of messages", BATCH_KIB) * 1024)?;
-
-        let caused_call =
-            |job: &Job| call_of(job).map(|call| Call { cause: self.cause_of(address, job.id()), ..call });
-        let mut calls = vec![caused_call(head)?];
-        for (_, message) in page.rows {
-            calls.push(caused_call(&parse::<Queued>(&message)?.job)?);
-        }
-        Ok(Some(calls))
-    }
-
     pub(super) fn end_batch(
         &mut self,
         address: &Address,
         head: Job,
         result: Result<Delivered, EntityError>,
     ) -> Result<(), EntityError> {
-        let Some((row, mut queue)) = self.queue_behind(address, &head)? else { return Ok(()) };
-        let (node, now_ms) = (&self.local.node, self.now_ms());
+        let Some((row, mut queue)) = queue_behind(&self.group, address, &head)? else { return Ok(()) };
+        let (node, now_ms) = (&self.local.node, self.group.now_ms());
         let misses = std::mem::take(&mut queue.misses);
         let mut changes = Changes::new();
 
@@ -187,7 +195,7 @@ impl Leader {
                         queue.waiting.end - queue.waiting.start
                     ),
                 };
-                (attempt::concluded(node, address.entity(), super::jobs::counted(head), Err(why)), is_passed)
+                (attempt::concluded(node, address.entity(), stored_jobs::counted(head), Err(why)), is_passed)
             }
             // The others would not arrive either. So this uses up no attempt, and the pauses stay short.
             Err(error) => {
@@ -199,13 +207,13 @@ impl Leader {
             }
         };
 
-        self.put_job(address, &head, None, &mut changes)?;
+        stored_jobs::put_job(&self.group, address, &head, None, &mut changes)?;
         if goes_on {
-            self.advance_queue(address, row, queue, &mut changes)?;
+            advance_queue(&self.group, address, row, queue, &mut changes)?;
         } else {
             changes.insert(row, Some(stored(&queue)?.into()));
         }
-        self.pending.write(changes);
+        self.group.pending.write(changes);
         Ok(())
     }
 }

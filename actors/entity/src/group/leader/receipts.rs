@@ -1,9 +1,10 @@
 //! Recognizes repeated calls and messages, and removes receipts and events when their time is over.
 
-use super::Leader;
-use super::pending::Pending;
-use crate::call::inner_calls::Head;
-use crate::call::protocol::{Call, Fault, Identity};
+use super::led_group::LedGroup;
+use super::scheduler::{BackgroundWork, OwnCall, Step};
+use super::{collections, stored_jobs};
+use crate::call::api::inner_calls::Head;
+use crate::call::wire::protocol::{Call, Fault, Identity};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::rows::{self, Address, CALL_RECEIPT, EXPIRY, HORIZON, MESSAGE_RECEIPT, join};
@@ -31,11 +32,14 @@ pub(super) struct Receipts {
     /// The last removed row of each kind. A call or message with an older id does not run: it may be a repeat.
     horizons: BTreeMap<u8, Bytes>,
     since: Moment,
-    pub(super) sweep_at: Moment,
+    /// Whether the last step may have left rows whose time is over.
+    is_behind: bool,
 }
 
 impl Receipts {
-    pub(super) fn read(pending: &mut Pending, now: Moment) -> Result<Self, StoreError> {
+    pub(super) fn open(group: &mut LedGroup) -> Result<Self, StoreError> {
+        let since = group.now();
+        let pending = &mut group.pending;
         let mut horizons = BTreeMap::new();
         for kind in [CALL_RECEIPT, MESSAGE_RECEIPT, EXPIRY] {
             let horizon = pending.get(&[HORIZON, kind])?.unwrap_or_else(|| join(&[&[kind]]));
@@ -43,7 +47,7 @@ impl Receipts {
             last.inspect(|last| pending.expiring.add_unlisted(last));
             horizons.insert(kind, horizon);
         }
-        Ok(Self { horizons, since: now, sweep_at: now })
+        Ok(Self { horizons, since, is_behind: false })
     }
 
     pub(super) fn begin_grace(&mut self, now: Moment) {
@@ -51,6 +55,7 @@ impl Receipts {
     }
 
     pub(super) fn raise_horizon(&mut self, kind: u8, row: &Bytes, changes: &mut Changes) {
+        debug_assert_eq!(row.first(), Some(&kind), "a horizon is a row of its own kind");
         let horizon = self.horizons.entry(kind).or_default();
         if *horizon < *row {
             *horizon = row.clone();
@@ -58,38 +63,40 @@ impl Receipts {
             changes.extend((kind != EXPIRY).then(|| (join(&[&[HORIZON, kind]]), Some(row.clone()))));
         }
     }
-}
 
-impl Leader {
     /// For a call of the leader itself. It runs also if the clock of an earlier leader was ahead.
-    pub(super) fn fresh_call_id(&self) -> CallId {
-        let horizon = rows::id_of(&self.receipts.horizons[&CALL_RECEIPT]).unwrap_or_default();
-        CallId::of(self.local.node.stamp_above(horizon.time()))
+    pub(super) fn fresh_call_id(&self, group: &LedGroup) -> CallId {
+        let horizon = rows::id_of(&self.horizons[&CALL_RECEIPT]).unwrap_or_default();
+        group.host.id_above(horizon.time())
     }
 
     /// The reply, if the call has run already.
-    pub(super) fn receipt(&self, call: &Call) -> Result<Option<Blob>, Fault> {
+    pub(super) fn receipt(&self, group: &LedGroup, call: &Call) -> Result<Option<Blob>, Fault> {
         let address = &call.address;
         let row = match &call.identity {
             Identity::Read => return Ok(None),
-            Identity::Timer(job) => return Ok((!self.has_job(address, job)?).then(Blob::default)),
-            Identity::Foreign(id) => return Ok(self.pending.get(&address.foreign_receipt(*id))?.map(Blob)),
+            Identity::Timer(job) => {
+                return Ok((!stored_jobs::has_job(group, address, job)?).then(Blob::default));
+            }
+            Identity::Foreign(id) => return Ok(group.pending.get(&address.foreign_receipt(*id))?.map(Blob)),
             Identity::Once(name, digest) => {
-                let Some(receipt) = self.pending.get(&address.once_receipt(name))? else { return Ok(None) };
+                let Some(receipt) = group.pending.get(&address.once_receipt(name))? else { return Ok(None) };
                 return Ok(Some(receipt.strip_prefix(digest).ok_or(EntityError::Conflict)?.into()));
             }
-            Identity::Awaited(_, Some(run)) if !self.has_job_in(&address.message(*run), *run)? => {
+            Identity::Awaited(_, Some(run))
+                if !stored_jobs::has_job_in(group, &address.message(*run), *run)? =>
+            {
                 return Ok(Some(Blob::default()));
             }
             Identity::Call(id) => rows::call_receipt(*id),
             Identity::Message(id) | Identity::Awaited(id, _) => address.message_receipt(*id),
         };
 
-        let horizon = &self.receipts.horizons[&row[0]];
-        if row[0] == CALL_RECEIPT && row > *horizon && !self.pending.expiring.may_have(&row) {
+        let horizon = &self.horizons[&row[0]];
+        if row[0] == CALL_RECEIPT && row > *horizon && !group.pending.expiring.may_have(&row) {
             return Ok(None);
         }
-        match self.pending.get(&row)? {
+        match group.pending.get(&row)? {
             None if row <= *horizon && !planted(Mutant::RunForgottenCall) => {
                 Err(Fault::ReceiptExpired(rows::id_of(horizon).unwrap_or_default()))
             }
@@ -97,58 +104,86 @@ impl Leader {
         }
     }
 
-    pub(super) fn add_receipt(
-        &self,
-        call: &Call,
-        reply: &Blob,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let address = &call.address;
-        let (row, value, kept_ms) = match &call.identity {
-            Identity::Timer(job) if !planted(Mutant::RemoveTimerSeparately) => {
-                return self.remove_job(address.job(job), changes);
-            }
-            Identity::Read | Identity::Timer(_) => return Ok(()),
-            // Nobody repeats a step of a migration under the same id.
-            Identity::Call(_) if call.method == crate::call::method::MIGRATE => return Ok(()),
-            Identity::Call(id) => (rows::call_receipt(*id), reply.0.clone(), None),
-            Identity::Awaited(id, _) => (address.message_receipt(*id), reply.0.clone(), None),
-            Identity::Message(id) => (address.message_receipt(*id), Bytes::new(), None),
-            Identity::Once(name, digest) => {
-                // `entities check` needs the method to know the type of the reply.
-                let mut reply = reply.to_vec();
-                Note::Method.add(&mut reply, &call.method);
-                (address.once_receipt(name), join(&[digest, &reply]), Some(ONCE_KEPT_MS))
-            }
-            Identity::Foreign(id) => (address.foreign_receipt(*id), Bytes::new(), Some(MESSAGES_KEPT_MS)),
-        };
-
-        if let Some(kept_ms) = kept_ms {
-            changes.insert(rows::at_time(EXPIRY, self.now_ms() + kept_ms, &row), Some(Bytes::new()));
+    /// Whether a job may still come that needs this row.
+    fn is_still_needed(&self, group: &LedGroup, address: &Address, row: &[u8]) -> Result<bool, EntityError> {
+        let is_in_grace = group.now() < self.since + MESSAGE_GRACE;
+        if !address.is_of_inner_calls(row) {
+            return Ok(is_in_grace && address.is_foreign_receipt(row));
         }
-        changes.insert(row, Some(value));
+
+        let head: Option<Head> =
+            group.pending.get(row)?.as_deref().map(crate::store::disk::parse).transpose()?;
+        let timer = head.and_then(|head| head.timer);
+        Ok(is_in_grace || timer.map_or(Ok(false), |(row, id)| stored_jobs::has_job_in(group, &row, id))?)
+    }
+
+    fn expire(&self, group: &LedGroup, expiry: &[u8], changes: &mut Changes) -> Result<(), EntityError> {
+        let (Some((_, row)), Some(address)) = (rows::timed(expiry), Address::of_row(expiry)) else {
+            return Ok(());
+        };
+        if row.first() == Some(&rows::NEWEST_EVENT) {
+            let through = group.pending.stored.read(expiry)?;
+            changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
+
+            let mark = address.event(super::events::DELETED_THROUGH);
+            changes.extend((group.pending.read(&mark)? == through).then_some((mark, None)));
+        } else if row.first() == Some(&rows::GARBAGE) {
+            // A repair has staged this collection, and may have been interrupted.
+            changes.extend(
+                (!collections::is_listed(group, &address, row)?)
+                    .then(|| (Bytes::copy_from_slice(row), Some(Bytes::new()))),
+            );
+        } else if self.is_still_needed(group, &address, row)? {
+            let later_ms = group.now_ms() + MESSAGE_GRACE.as_millis() as u64;
+            changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));
+        } else if address.is_of_inner_calls(row) {
+            let record = group.pending.candidates(&KeyRange::prefix(row), usize::MAX)?;
+            changes.extend(record.into_iter().map(|row| (row, None)));
+        } else {
+            changes.insert(Bytes::copy_from_slice(row), None);
+        }
         Ok(())
+    }
+}
+
+fn calls_kept() -> Duration {
+    Duration::from_secs(knobs::bound("seconds of a receipt", CALLS_KEPT_SECONDS) as u64)
+}
+
+impl BackgroundWork for Receipts {
+    fn subject(&self) -> &'static str {
+        "receipts"
+    }
+
+    fn has_work(&self) -> bool {
+        self.is_behind
+    }
+
+    fn idle_pause(&self, _: &LedGroup) -> Duration {
+        SWEEP_EVERY.min(calls_kept())
+    }
+
+    fn note_restore(&mut self, now: Moment) {
+        self.begin_grace(now);
     }
 
     /// It writes nothing unless something has expired.
-    pub(super) fn sweep(&mut self, now: Moment) -> Result<(), EntityError> {
-        if now < self.receipts.sweep_at {
-            return Ok(());
-        }
-        let calls_kept = Duration::from_secs(knobs::bound("seconds of a receipt", CALLS_KEPT_SECONDS) as u64);
-        self.receipts.sweep_at = now + SWEEP_EVERY.min(calls_kept);
+    fn step(&mut self, step: &mut Step<'_>) -> Result<Option<OwnCall>, EntityError> {
+        let group = &mut *step.group;
+        self.is_behind = false;
 
-        let now_ms = self.confirmed_ms();
+        let now_ms = group.confirmed_ms();
         let id_before = |kept_ms| HybridTime::at_ms(now_ms.saturating_sub(kept_ms)).0;
         let messages_end =
-            if now >= self.receipts.since + MESSAGE_GRACE { id_before(MESSAGES_KEPT_MS) } else { 0 };
-        let calls_end = id_before(calls_kept.as_millis() as u64);
+            if step.begun >= self.since + MESSAGE_GRACE { id_before(MESSAGES_KEPT_MS) } else { 0 };
+        let calls_end = id_before(calls_kept().as_millis() as u64);
 
         for (kind, end) in [(CALL_RECEIPT, calls_end), (MESSAGE_RECEIPT, messages_end), (EXPIRY, now_ms)] {
-            let (horizon, end) = (&self.receipts.horizons[&kind], rows::at_time(kind, end, &[]));
-            let due = match self.pending.expiring.take(horizon, &end, SWEPT_AT_A_TIME_MAX) {
+            let horizon = &self.horizons[&kind];
+            let end = rows::at_time(kind, end, &[]);
+            let due = match group.pending.expiring.take(horizon, &end, SWEPT_AT_A_TIME_MAX) {
                 Some(listed) => listed,
-                None => self
+                None => group
                     .pending
                     .stored
                     .keys(&rows::between(join(&[horizon, &[0]]), end), SWEPT_AT_A_TIME_MAX)?,
@@ -158,62 +193,50 @@ impl Leader {
             let mut last = None;
             for row in due {
                 if kind == EXPIRY {
-                    self.expire(&row, &mut changes)?;
+                    self.expire(group, &row, &mut changes)?;
                 }
                 changes.insert(last.insert(row).clone(), None);
                 if changes.len() >= SWEPT_AT_A_TIME_MAX {
-                    self.receipts.sweep_at = now + SWEEP_EVERY / 1000;
+                    self.is_behind = true;
                     break;
                 }
             }
-            last.inspect(|row| self.receipts.raise_horizon(kind, row, &mut changes));
-            self.pending.write(changes);
+            last.inspect(|row| self.raise_horizon(kind, row, &mut changes));
+            group.pending.write(changes);
         }
-
-        // Each run has two rows.
-        if self.sweep_ended_runs(SWEPT_AT_A_TIME_MAX / 2)? {
-            self.receipts.sweep_at = now + SWEEP_EVERY / 1000;
-        }
-        Ok(())
+        Ok(None)
     }
+}
 
-    /// Whether a job may still come that needs this row.
-    fn is_still_needed(&self, address: &Address, row: &[u8]) -> Result<bool, EntityError> {
-        let is_in_grace = self.now() < self.receipts.since + MESSAGE_GRACE;
-        if !address.is_of_inner_calls(row) {
-            return Ok(is_in_grace && address.is_foreign_receipt(row));
+pub(super) fn add_receipt(
+    group: &LedGroup,
+    call: &Call,
+    reply: &Blob,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let address = &call.address;
+    let (row, value, kept_ms) = match &call.identity {
+        Identity::Timer(job) if !planted(Mutant::RemoveTimerSeparately) => {
+            return stored_jobs::remove_job(group, address.job(job), changes);
         }
-
-        let head: Option<Head> =
-            self.pending.get(row)?.as_deref().map(crate::store::disk::parse).transpose()?;
-        let timer = head.and_then(|head| head.timer);
-        Ok(is_in_grace || timer.map_or(Ok(false), |(row, id)| self.has_job_in(&row, id))?)
-    }
-
-    fn expire(&self, expiry: &[u8], changes: &mut Changes) -> Result<(), EntityError> {
-        let (Some((_, row)), Some(address)) = (rows::timed(expiry), Address::of_row(expiry)) else {
-            return Ok(());
-        };
-        if row.first() == Some(&rows::NEWEST_EVENT) {
-            let through = self.pending.stored.read(expiry)?;
-            changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
-
-            let mark = address.event(super::events::DELETED_THROUGH);
-            changes.extend((self.pending.read(&mark)? == through).then_some((mark, None)));
-        } else if row.first() == Some(&rows::GARBAGE) {
-            // A repair has staged this collection, and may have been interrupted.
-            changes.extend(
-                (!self.is_listed(&address, row)?).then(|| (Bytes::copy_from_slice(row), Some(Bytes::new()))),
-            );
-        } else if self.is_still_needed(&address, row)? {
-            let later_ms = self.now_ms() + MESSAGE_GRACE.as_millis() as u64;
-            changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));
-        } else if address.is_of_inner_calls(row) {
-            let record = self.pending.candidates(&KeyRange::prefix(row), usize::MAX)?;
-            changes.extend(record.into_iter().map(|row| (row, None)));
-        } else {
-            changes.insert(Bytes::copy_from_slice(row), None);
+        Identity::Read | Identity::Timer(_) => return Ok(()),
+        // Nobody repeats a step of a migration under the same id.
+        Identity::Call(_) if call.method == crate::call::api::method::MIGRATE => return Ok(()),
+        Identity::Call(id) => (rows::call_receipt(*id), reply.0.clone(), None),
+        Identity::Awaited(id, _) => (address.message_receipt(*id), reply.0.clone(), None),
+        Identity::Message(id) => (address.message_receipt(*id), Bytes::new(), None),
+        Identity::Once(name, digest) => {
+            // `entities check` needs the method to know the type of the reply.
+            let mut reply = reply.to_vec();
+            Note::Method.add(&mut reply, &call.method);
+            (address.once_receipt(name), join(&[digest, &reply]), Some(ONCE_KEPT_MS))
         }
-        Ok(())
+        Identity::Foreign(id) => (address.foreign_receipt(*id), Bytes::new(), Some(MESSAGES_KEPT_MS)),
+    };
+
+    if let Some(kept_ms) = kept_ms {
+        changes.insert(rows::at_time(EXPIRY, group.now_ms() + kept_ms, &row), Some(Bytes::new()));
     }
+    changes.insert(row, Some(value));
+    Ok(())
 }

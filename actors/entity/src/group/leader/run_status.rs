@@ -1,11 +1,14 @@
 //! Describes the runs of a key for operators.
 
-use super::Leader;
-use crate::call::state::shown;
+use super::led_group::LedGroup;
+use super::{runs, stored_jobs};
+use crate::call::api::flow::execution::Execution;
+use crate::call::api::state::shown;
 use crate::error::EntityError;
 use crate::store::history::{AwaitOutcome, KeptAwait};
 use crate::store::rows::Address;
 use crate::store::runs::{AwaitKind, Record, Run, workflow_of};
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_server::operate::runs::{AwaitStatus, RunStatus};
 
@@ -49,54 +52,62 @@ pub(super) fn shown_awaits(awaits: Vec<KeptAwait>) -> Vec<AwaitStatus> {
     awaits.into_iter().map(described).collect()
 }
 
-impl Leader {
-    /// The runs share the number of `awaits`.
-    pub(super) fn show_runs(&self, address: &Address, awaits: usize) -> Result<Vec<RunStatus>, EntityError> {
-        let runs = self.runs(address, &Default::default())?;
-        let share = awaits.div_ceil(runs.len().max(1));
-        runs.into_iter().map(|run| self.show_run(address, run, share)).collect()
-    }
+/// The runs share the number of `awaits`.
+pub(super) fn show_runs<'a>(
+    group: &LedGroup,
+    execution_of: &dyn Fn(CallId) -> Option<&'a Execution>,
+    address: &Address,
+    awaits: usize,
+) -> Result<Vec<RunStatus>, EntityError> {
+    let runs = runs::runs(group, address, &Default::default())?;
+    let share = awaits.div_ceil(runs.len().max(1));
+    runs.into_iter().map(|run| show_run(group, execution_of(run.id), address, run, share)).collect()
+}
 
-    fn show_run(&self, address: &Address, run: Run, most: usize) -> Result<RunStatus, EntityError> {
-        let (job, execution) =
-            (self.stored_job(&address.message(run.id))?.map(|it| it.job), self.flows.execution(run.id));
-        let awaits = match execution.map(|execution| execution.journal.progress.borrow()) {
-            _ if most == 0 => Vec::new(),
-            Some(progress) => {
-                last_awaits(progress.entries.iter().map(|it| (&*it.name, &it.record)).collect(), most)
-            }
-            None => last_awaits(
-                self.records(address, &run)?.iter().map(|(name, it)| (&**name, it)).collect(),
-                most,
-            ),
-        };
+fn show_run(
+    group: &LedGroup,
+    execution: Option<&Execution>,
+    address: &Address,
+    run: Run,
+    most: usize,
+) -> Result<RunStatus, EntityError> {
+    let job = stored_jobs::stored_job(group, &address.message(run.id))?.map(|it| it.job);
+    let awaits = match execution.map(|execution| execution.journal.progress.borrow()) {
+        _ if most == 0 => Vec::new(),
+        Some(progress) => {
+            last_awaits(progress.entries.iter().map(|it| (&*it.name, &it.record)).collect(), most)
+        }
+        None => last_awaits(
+            runs::records(group, address, &run)?.iter().map(|(name, it)| (&**name, it)).collect(),
+            most,
+        ),
+    };
 
-        let due_ms = job.as_ref().and_then(Job::due_ms).filter(|_| execution.is_none());
-        let error = match execution {
-            Some(execution) => execution.waits().failure.map(|(_, why)| why),
-            None => job.as_ref().map_or(Some("its job is lost"), Job::error).map(str::to_owned),
-        };
-        let state = match () {
-            () if run.is_stuck || job.is_none() => "stuck",
-            () if error.is_some() => "failing",
-            () if execution.is_some() => "running",
-            () if due_ms.is_some_and(|due_ms| due_ms <= self.now_ms()) => "queued",
-            () => "waiting",
-        };
+    let due_ms = job.as_ref().and_then(Job::due_ms).filter(|_| execution.is_none());
+    let error = match execution {
+        Some(execution) => execution.waits().failure.map(|(_, why)| why),
+        None => job.as_ref().map_or(Some("its job is lost"), Job::error).map(str::to_owned),
+    };
+    let state = match () {
+        () if run.is_stuck || job.is_none() => "stuck",
+        () if error.is_some() => "failing",
+        () if execution.is_some() => "running",
+        () if due_ms.is_some_and(|due_ms| due_ms <= group.now_ms()) => "queued",
+        () => "waiting",
+    };
 
-        Ok(RunStatus {
-            key: address.key().to_owned(),
-            name: run.name,
-            id: run.id,
-            workflow: job.as_ref().and_then(workflow_of).unwrap_or_default().to_owned(),
-            version: run.first_version,
-            started_ms: run.started_ms,
-            state: state.to_owned(),
-            cancelled: run.is_cancelled,
-            waits_for: execution.map_or(run.waits_for, |execution| execution.open_labels()),
-            due_ms,
-            error,
-            awaits: shown_awaits(awaits),
-        })
-    }
+    Ok(RunStatus {
+        key: address.key().to_owned(),
+        name: run.name,
+        id: run.id,
+        workflow: job.as_ref().and_then(workflow_of).unwrap_or_default().to_owned(),
+        version: run.first_version,
+        started_ms: run.started_ms,
+        state: state.to_owned(),
+        cancelled: run.is_cancelled,
+        waits_for: execution.map_or(run.waits_for, |execution| execution.open_labels()),
+        due_ms,
+        error,
+        awaits: shown_awaits(awaits),
+    })
 }

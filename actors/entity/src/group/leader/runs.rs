@@ -1,25 +1,32 @@
 //! The stored side of runs: starts, wakes, cancels and removes them. Each of these is part of the entry of its call.
 
-use super::Leader;
+use super::led_group::LedGroup;
 use super::mode::Work;
-use crate::call::flow::Workflow;
-use crate::call::growth;
-use crate::call::method::{PUT, SET};
-use crate::call::protocol::{Call, Control, Identity};
+use super::scheduler::{BackgroundWork, OwnCall, Step};
+use super::stored_jobs::{counted, due_at};
+use super::turns::Flows;
+use super::{history, stored_jobs, traces};
+use crate::call::api::flow::Workflow;
+use crate::call::api::flow::execution::Waits;
+use crate::call::api::method::{PUT, SET};
+use crate::call::wire::growth;
+use crate::call::wire::protocol::{Call, Control, Identity};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::parse;
 use crate::store::jobs::StoredJob;
-use crate::store::rows::{Address, STUCK, between, join};
+use crate::store::rows::{Address, RUNS, STUCK, between, join};
 use crate::store::runs::{AwaitKind, Failure, Record, Run, Runs, name_of, workflow_of};
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::outbox::Job;
+use ringwork_core::module::outbox::{ATTEMPTS_MAX, Job};
 use ringwork_core::module::store::{Direction, Flow, KeyRange};
 use ringwork_core::wire::stored;
+use ringwork_platform::time::Moment;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 const WOKEN_KEYS_MAX: usize = 64;
 
@@ -28,79 +35,58 @@ pub(super) fn woken(job: &Job, now_ms: u64) -> Job {
     job.action().cloned().map_or_else(|| job.clone(), |action| job.clone().answered(now_ms, action))
 }
 
-impl Leader {
-    pub(super) fn workflow(&self, address: &Address, job: &Job) -> Option<&'static Workflow> {
-        self.local
-            .entities
-            .get(address.entity())?
-            .workflows
-            .iter()
-            .find(|it| Some(it.name) == workflow_of(job))
+/// What a leader knows of the runs of its keys. `R` executes a run that is in memory.
+pub(super) struct KeyRuns<R> {
+    pub(super) flows: Flows<R>,
+    /// False if no key of the group has a run. A write then need not look for any.
+    pub(super) may_exist: bool,
+    /// The next key whose stuck runs are tried with this leader's program.
+    stuck_from: Option<Bytes>,
+    /// Only a planted bug adds to this.
+    pub(super) woken_in_memory: Vec<(Address, Job)>,
+}
+
+impl<R> BackgroundWork for KeyRuns<R> {
+    fn subject(&self) -> &'static str {
+        "runs"
     }
 
-    pub(super) fn runs(&self, address: &Address, changes: &Changes) -> Result<Vec<Run>, EntityError> {
-        Ok(self.pending.read_after::<Runs>(changes, &address.runs())?.unwrap_or_default().0)
+    fn note_restore(&mut self, _: Moment) {
+        self.stuck_from = Some(Bytes::from_static(&[STUCK]));
     }
 
-    pub(super) fn records(
-        &self,
-        address: &Address,
-        run: &Run,
-    ) -> Result<Vec<(Rc<str>, Record)>, EntityError> {
-        let (prefix, mut records) = (address.element(run.collection(), &[]), Vec::new());
-        self.pending.elements.scan(&KeyRange::prefix(&prefix), Direction::Ascending, &mut |row, value| {
-            records.push(
-                parse(value).map(|record| (String::from_utf8_lossy(&row[prefix.len()..]).into(), record)),
-            );
-            Flow::Continue(())
-        })?;
-        Ok(records.into_iter().collect::<Result<_, _>>()?)
+    fn step(&mut self, step: &mut Step<'_>) -> Result<Option<OwnCall>, EntityError> {
+        self.wake_stuck_runs(step.group).map(|()| None)
     }
+}
 
-    /// Adds, replaces or removes the run with this id.
-    pub(super) fn put_run(
-        &self,
-        address: &Address,
-        id: CallId,
-        run: Option<Run>,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        let mut runs = self.runs(address, changes)?;
-        let stuck = |runs: &[Run]| runs.iter().filter(|run| run.is_stuck).count() as u8;
-        let stuck_before = stuck(&runs);
-
-        let place =
-            runs.iter().position(|run| run.id == id).map_or(runs.len()..runs.len(), |place| place..place + 1);
-        runs.splice(place, run);
-        growth::RUNS.check(runs.len())?;
-        if let Some(near) = growth::RUNS.near(runs.len()) {
-            self.local.notice(Concern::NearLimit, address, near);
-        }
-
-        if stuck(&runs) != stuck_before {
-            changes.insert(address.stuck(), (stuck(&runs) > 0).then(|| vec![stuck(&runs)].into()));
-        }
-        changes
-            .insert(address.runs(), if runs.is_empty() { None } else { Some(stored(&Runs(runs))?.into()) });
-        Ok(())
+impl<R> KeyRuns<R> {
+    pub(super) fn open(group: &LedGroup) -> Result<Self, EntityError> {
+        Ok(Self {
+            flows: Flows::new(),
+            may_exist: !group.pending.stored.keys(&KeyRange::prefix(&[RUNS]), 1)?.is_empty(),
+            stuck_from: Some(Bytes::from_static(&[STUCK])),
+            woken_in_memory: Vec::new(),
+        })
     }
 
     pub(super) fn add_run(
         &mut self,
+        group: &LedGroup,
         Call { address, identity, .. }: &Call,
         entity: &str,
         job: &Job,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        self.local.caller.require_workflows()?;
+        group.host.require_workflows()?;
         let foreign = || {
             EntityError::Failed("a key runs the workflows of its own entity: use `Self::later()`".to_owned())
         };
         let version =
-            self.workflow(address, job).filter(|_| entity == address.entity()).ok_or_else(foreign)?.version;
+            workflow(group, address, job).filter(|_| entity == address.entity()).ok_or_else(foreign)?.version;
 
-        let (name, id, started_ms) = (name_of(job), job.id(), self.now_ms());
-        if self.runs(address, changes)?.iter().any(|run| run.name == name) {
+        let (name, id, started_ms) = (name_of(job), job.id(), group.now_ms());
+        if runs(group, address, changes)?.iter().any(|run| run.name == name) {
             return Err(EntityError::Wrong(format!(
                 "the run {name:?} of this key has not ended; choose another name"
             )));
@@ -120,90 +106,67 @@ impl Leader {
             last_version: version,
             ..Run::default()
         };
-        self.may_have_runs = true;
-        self.put_run(address, id, Some(run), changes)?;
-        self.put_job(address, job, None, changes)
+        self.may_exist = true;
+        put_run(group, address, id, Some(run), changes)?;
+        stored_jobs::put_job(group, address, job, None, changes)
     }
 
     /// Stores a changed run, and lets it go on.
-    fn wake_run(&mut self, address: &Address, run: Run, changes: &mut Changes) -> Result<(), EntityError> {
-        if let Some(StoredJob { job, .. }) = self.job_after(changes, &address.message(run.id))? {
+    fn wake_run(
+        &mut self,
+        group: &LedGroup,
+        address: &Address,
+        run: Run,
+        changes: &mut Changes,
+    ) -> Result<(), EntityError> {
+        if let Some(StoredJob { job, .. }) = stored_jobs::job_after(group, changes, &address.message(run.id))?
+        {
             if planted(Mutant::WakeRunOnlyInMemory) {
-                let _ =
-                    self.begin_run(address.clone(), job.clone(), super::flows::accounts_of(address, &job));
+                self.woken_in_memory.push((address.clone(), job));
             } else {
-                self.put_job(address, &woken(&job, self.now_ms()), None, changes)?;
+                stored_jobs::put_job(group, address, &woken(&job, group.now_ms()), None, changes)?;
             }
         }
 
         self.flows.note_change(run.id);
-        self.put_run(address, run.id, Some(Run { has_condition: false, is_stuck: false, ..run }), changes)
+        put_run(group, address, run.id, Some(Run { has_condition: false, is_stuck: false, ..run }), changes)
     }
 
-    /// Without its records.
-    pub(super) fn remove_run(
-        &self,
-        address: &Address,
-        id: CallId,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        self.remove_job(address.message(id), changes)?;
-        self.put_run(address, id, None, changes)
-    }
-
-    fn drop_run(&mut self, address: &Address, run: &Run, changes: &mut Changes) -> Result<(), EntityError> {
-        self.flows.note_change(run.id);
-        changes.insert(address.garbage(run.collection()), Some(Bytes::new()));
-        self.remove_run(address, run.id, changes)
-    }
-
-    /// This may be an operator's last resort, so records that cannot be read are only left out.
-    fn keep_terminated_run(
-        &self,
+    fn drop_run(
+        &mut self,
+        group: &LedGroup,
         address: &Address,
         run: &Run,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        let job = self.job_after(changes, &address.message(run.id))?;
-        let workflow = job.as_ref().and_then(|stored| workflow_of(&stored.job)).unwrap_or_default();
-        let mut records = self.records(address, run).unwrap_or_default();
-
-        // No record says why a run is stuck after a panic.
-        if let Some(error) = job.as_ref().and_then(|stored| stored.job.error()).filter(|_| run.is_stuck) {
-            let failure =
-                Some(Box::new(Failure { attempts: 1, error: error.to_owned(), retries: run.retries }));
-            let begun_ms = self.now_ms();
-            let record =
-                Record { kind: AwaitKind::Step, begun_ms, due_ms: 0, failure, message: None, end: None };
-            records.push(("(stuck)".into(), record));
-        }
-
-        let records = records.iter().map(|(name, record)| (&**name, record)).collect();
-        self.add_ended_run(address, (run, workflow), records, false, changes)
+        self.flows.note_change(run.id);
+        changes.insert(address.garbage(run.collection()), Some(Bytes::new()));
+        remove_run(group, address, run.id, changes)
     }
 
     /// For a call that changes the state.
     pub(super) fn tell_runs(
         &mut self,
+        group: &LedGroup,
         Call { address, method, .. }: &Call,
         deletes: bool,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         // Another program may have started them, so it does not matter whether this one has workflows.
-        if !self.may_have_runs {
+        if !self.may_exist {
             return Ok(());
         }
-        for run in self.runs(address, changes)? {
+        for run in runs(group, address, changes)? {
             match run.has_condition
-                || run.is_stuck && [SET, PUT, crate::call::method::REPAIR_ELEMENT].contains(&&**method)
+                || run.is_stuck && [SET, PUT, crate::call::api::method::REPAIR_ELEMENT].contains(&&**method)
             {
                 _ if deletes => {
-                    self.take_trace(address, run.id, changes);
-                    self.drop_run(address, &run, changes)?
+                    traces::take_trace(group, address, run.id, changes);
+                    self.drop_run(group, address, &run, changes)?
                 }
                 true => {
-                    let changed_ms = if run.has_condition { self.now_ms() } else { 0 };
-                    self.wake_run(address, Run { changed_ms, ..run }, changes)?;
+                    let changed_ms = if run.has_condition { group.now_ms() } else { 0 };
+                    self.wake_run(group, address, Run { changed_ms, ..run }, changes)?;
                 }
                 false => self.flows.note_change(run.id),
             }
@@ -213,74 +176,192 @@ impl Leader {
 
     pub(super) fn cancel_run(
         &mut self,
+        group: &LedGroup,
         address: &Address,
         name: &str,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        let run = self.runs(address, changes)?.into_iter().find(|run| run.name == name && !run.is_cancelled);
-        run.map_or(Ok(()), |run| self.wake_run(address, Run { is_cancelled: true, ..run }, changes))
+        let run =
+            runs(group, address, changes)?.into_iter().find(|run| run.name == name && !run.is_cancelled);
+        run.map_or(Ok(()), |run| self.wake_run(group, address, Run { is_cancelled: true, ..run }, changes))
     }
 
     pub(super) fn terminate_run(
         &mut self,
+        group: &LedGroup,
         address: &Address,
         name: &str,
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
-        let Some(run) = self.runs(address, changes)?.into_iter().find(|run| run.name == name) else {
+        let Some(run) = runs(group, address, changes)?.into_iter().find(|run| run.name == name) else {
             return Ok(());
         };
-        self.keep_terminated_run(address, &run, changes)?;
-        self.drop_run(address, &run, changes)
+        keep_terminated_run(group, address, &run, changes)?;
+        self.drop_run(group, address, &run, changes)
     }
 
     /// Returns whether there is such a run.
     pub(super) fn control_run(
         &mut self,
+        group: &mut LedGroup,
         address: &Address,
         id: CallId,
         control: Control,
     ) -> Result<bool, EntityError> {
-        self.check(Work::Call)?;
+        group.check(Work::Call)?;
 
         let mut changes = Changes::new();
-        let Some(run) = self.runs(address, &changes)?.into_iter().find(|run| run.id == id) else {
+        let Some(run) = runs(group, address, &changes)?.into_iter().find(|run| run.id == id) else {
             return Ok(false);
         };
 
         match control {
-            Control::Retry | Control::Cancel if !self.has_job_in(&address.message(id), id)? => {
+            Control::Retry | Control::Cancel
+                if !stored_jobs::has_job_in(group, &address.message(id), id)? =>
+            {
                 return Err(EntityError::Wrong(
                     "the job of this run is lost; end it with 'entities cancel --force'".to_owned(),
                 ));
             }
-            Control::Retry => {
-                self.wake_run(address, Run { retries: run.retries.wrapping_add(1), ..run }, &mut changes)?
-            }
-            Control::Cancel => self.cancel_run(address, &run.name, &mut changes)?,
+            Control::Retry => self.wake_run(
+                group,
+                address,
+                Run { retries: run.retries.wrapping_add(1), ..run },
+                &mut changes,
+            )?,
+            Control::Cancel => self.cancel_run(group, address, &run.name, &mut changes)?,
             Control::Drop => {
-                self.keep_terminated_run(address, &run, &mut changes)?;
-                self.drop_run(address, &run, &mut changes)?
+                keep_terminated_run(group, address, &run, &mut changes)?;
+                self.drop_run(group, address, &run, &mut changes)?
             }
         }
-        self.pending.write(changes);
+        group.pending.write(changes);
         Ok(true)
     }
 
     /// Each deploy brings new leaders, so a corrected program continues these runs by itself.
-    pub(super) fn wake_stuck_runs(&mut self) -> Result<(), EntityError> {
+    fn wake_stuck_runs(&mut self, group: &mut LedGroup) -> Result<(), EntityError> {
         let Some(first) = self.stuck_from.clone() else { return Ok(()) };
-        let rows = self.pending.stored.keys(&between(first, join(&[&[STUCK + 1]])), WOKEN_KEYS_MAX)?;
+        let rows = group.pending.stored.keys(&between(first, join(&[&[STUCK + 1]])), WOKEN_KEYS_MAX)?;
         self.stuck_from = None;
 
         for address in rows.iter().filter_map(|row| Address::of_row(row)) {
             self.stuck_from = Some(join(&[&address.stuck(), &[0]]));
-            for run in self.runs(&address, &Changes::new())?.into_iter().filter(|run| run.is_stuck) {
+            for run in runs(group, &address, &Changes::new())?.into_iter().filter(|run| run.is_stuck) {
                 let mut changes = Changes::new();
-                self.wake_run(&address, run, &mut changes)?;
-                self.pending.write(changes);
+                self.wake_run(group, &address, run, &mut changes)?;
+                group.pending.write(changes);
             }
         }
         Ok(())
     }
+}
+
+/// Stores when a run that leaves memory goes on.
+pub(super) fn suspend(
+    group: &mut LedGroup,
+    address: &Address,
+    job: &Job,
+    mut run: Run,
+    waits: Waits,
+) -> Result<(), EntityError> {
+    let now_ms = group.now_ms();
+    let mut job = counted(woken(job, now_ms));
+    (run.has_condition, run.is_stuck, run.changed_ms) = (waits.has_condition, waits.is_stuck, 0);
+
+    if let Some((attempts, why)) = waits.failure {
+        job = (1..attempts.min(ATTEMPTS_MAX)).fold(job, |job, _| counted(job)).failed(now_ms, &why);
+        group.host.counters().run_failures.fetch_add(1, Relaxed);
+        let (entity, key) = address.parts();
+        tracing::warn!(entity, key, run = run.name, is_stuck = run.is_stuck, why, "a run has failed");
+    }
+
+    let mut changes = Changes::new();
+    stored_jobs::put_job(group, address, &due_at(job, waits.due_ms), None, &mut changes)?;
+    put_run(group, address, run.id, Some(run), &mut changes)?;
+    group.pending.write(changes);
+    Ok(())
+}
+
+pub(super) fn workflow(group: &LedGroup, address: &Address, job: &Job) -> Option<&'static Workflow> {
+    group.host.entities().get(address.entity())?.workflows.iter().find(|it| Some(it.name) == workflow_of(job))
+}
+
+pub(super) fn runs(group: &LedGroup, address: &Address, changes: &Changes) -> Result<Vec<Run>, EntityError> {
+    Ok(group.pending.read_after::<Runs>(changes, &address.runs())?.unwrap_or_default().0)
+}
+
+pub(super) fn records(
+    group: &LedGroup,
+    address: &Address,
+    run: &Run,
+) -> Result<Vec<(Rc<str>, Record)>, EntityError> {
+    let (prefix, mut records) = (address.element(run.collection(), &[]), Vec::new());
+    group.pending.elements.scan(&KeyRange::prefix(&prefix), Direction::Ascending, &mut |row, value| {
+        records
+            .push(parse(value).map(|record| (String::from_utf8_lossy(&row[prefix.len()..]).into(), record)));
+        Flow::Continue(())
+    })?;
+    Ok(records.into_iter().collect::<Result<_, _>>()?)
+}
+
+/// Adds, replaces or removes the run with this id.
+pub(super) fn put_run(
+    group: &LedGroup,
+    address: &Address,
+    id: CallId,
+    run: Option<Run>,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let mut runs = runs(group, address, changes)?;
+    let stuck = |runs: &[Run]| runs.iter().filter(|run| run.is_stuck).count() as u8;
+    let stuck_before = stuck(&runs);
+
+    let place =
+        runs.iter().position(|run| run.id == id).map_or(runs.len()..runs.len(), |place| place..place + 1);
+    runs.splice(place, run);
+    growth::RUNS.check(runs.len())?;
+    if let Some(near) = growth::RUNS.near(runs.len()) {
+        group.notice(Concern::NearLimit, address, near);
+    }
+
+    if stuck(&runs) != stuck_before {
+        changes.insert(address.stuck(), (stuck(&runs) > 0).then(|| vec![stuck(&runs)].into()));
+    }
+    changes.insert(address.runs(), if runs.is_empty() { None } else { Some(stored(&Runs(runs))?.into()) });
+    Ok(())
+}
+
+/// Without its records.
+pub(super) fn remove_run(
+    group: &LedGroup,
+    address: &Address,
+    id: CallId,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    stored_jobs::remove_job(group, address.message(id), changes)?;
+    put_run(group, address, id, None, changes)
+}
+
+/// This may be an operator's last resort, so records that cannot be read are only left out.
+fn keep_terminated_run(
+    group: &LedGroup,
+    address: &Address,
+    run: &Run,
+    changes: &mut Changes,
+) -> Result<(), EntityError> {
+    let job = stored_jobs::job_after(group, changes, &address.message(run.id))?;
+    let workflow = job.as_ref().and_then(|stored| workflow_of(&stored.job)).unwrap_or_default();
+    let mut records = records(group, address, run).unwrap_or_default();
+
+    // No record says why a run is stuck after a panic.
+    if let Some(error) = job.as_ref().and_then(|stored| stored.job.error()).filter(|_| run.is_stuck) {
+        let failure = Some(Box::new(Failure { attempts: 1, error: error.to_owned(), retries: run.retries }));
+        let begun_ms = group.now_ms();
+        let record = Record { kind: AwaitKind::Step, begun_ms, due_ms: 0, failure, message: None, end: None };
+        records.push(("(stuck)".into(), record));
+    }
+
+    let records = records.iter().map(|(name, record)| (&**name, record)).collect();
+    history::add_ended_run(group, address, (run, workflow), records, false, changes)
 }

@@ -1,24 +1,21 @@
 //! Turns the outcome of a call into rows.
 
-use super::Leader;
 use super::mode::{Obstacle, Work};
-use crate::call::context::Schedule;
-use crate::call::method::is_repair;
-use crate::call::method::{Outcome, PUT};
-use crate::call::protocol::{Call, Identity};
-use crate::call::state::shown;
+use super::{Leader, collections, events, history, migrations, queues, receipts, stored_jobs, traces};
+use crate::call::api::context::Schedule;
+use crate::call::api::method::is_repair;
+use crate::call::api::method::{Outcome, PUT};
+use crate::call::api::state::shown;
+use crate::call::wire::protocol::{Call, Identity};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
-use crate::store::jobs::StoredJob;
 use crate::store::jobs::{Queued, Repeat};
-use crate::store::rows::Address;
 use crate::store::view::Changes;
 use bytes::Bytes;
 use ringwork_core::internal::shares::Accounts;
-use ringwork_core::module::outbox::{Job, Outgoing, Starter};
+use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
-use std::time::Duration;
 
 impl Leader {
     /// Writes all that a call has done, or nothing.
@@ -40,10 +37,10 @@ impl Leader {
         }
 
         match call.identity {
-            Identity::Read if needs_migration && self.may(Work::Write) => {
+            Identity::Read if needs_migration && self.group.may(Work::Write) => {
                 let mut changes = Changes::new();
-                self.want_migration(address, false, &mut changes)?;
-                self.pending.write(changes);
+                migrations::want_migration(&self.group, address, false, &mut changes)?;
+                self.group.pending.write(changes);
                 return Ok(reply);
             }
             Identity::Read => return Ok(reply),
@@ -54,26 +51,26 @@ impl Leader {
             _ => {}
         }
 
-        match self.check(if effects.deletes { Work::Delete } else { Work::Write }) {
+        match self.group.check(if effects.deletes { Work::Delete } else { Work::Write }) {
             // An `async` method has begun before the group was closed, and may have written to other keys.
             Err(Obstacle::Closed(_)) => return Err(EntityError::Unknown),
             checked => checked?,
         }
 
         let mut changes = Changes::new();
-        self.add_receipt(call, &reply, &mut changes)?;
-        self.add_events(address, &effects, &mut changes)?;
+        receipts::add_receipt(&self.group, call, &reply, &mut changes)?;
+        events::add_events(&self.group, address, &effects, &mut changes)?;
         if call.method == PUT && (effects.deletes || state.is_some()) {
-            self.check_replacement(call)?;
-            self.skip_event(address, &mut changes)?;
+            collections::check_replacement(&self.group, call)?;
+            events::skip_event(&self.group, address, &mut changes)?;
         }
-        self.keep_presence(call, effects.deletes, &mut changes)?;
+        self.parts.sessions.keep_presence(&self.group, call, effects.deletes, &mut changes)?;
 
         if needs_migration {
-            self.want_migration(address, is_repair(&call.method), &mut changes)?;
+            migrations::want_migration(&self.group, address, is_repair(&call.method), &mut changes)?;
         } else if (effects.deletes || state.is_some() && is_repair(&call.method))
             && let row = crate::store::migrations::key_row(address.parts())
-            && self.pending.get(&row)?.is_some()
+            && self.group.pending.get(&row)?.is_some()
         {
             changes.insert(row, None);
         }
@@ -82,92 +79,63 @@ impl Leader {
         if effects.deletes || state.is_some() {
             if effects.deletes || collected.is_some() {
                 let created = collected.as_ref().map_or(&[][..], |collected| &collected.created);
-                self.list_collections(address, state.as_deref().unwrap_or_default(), created, &mut changes)?;
+                collections::list_collections(
+                    &self.group,
+                    address,
+                    state.as_deref().unwrap_or_default(),
+                    created,
+                    &mut changes,
+                )?;
             }
-            self.put_terms(address, terms, &mut changes)?;
-            self.tell_runs(call, effects.deletes, &mut changes)?;
+            self.parts.indexes.put_terms(&self.group, address, terms, &mut changes)?;
+            self.parts.runs.tell_runs(&self.group, call, effects.deletes, &mut changes)?;
             changes.insert(address.state(), state.map(Bytes::from));
         }
 
         if effects.deletes {
             if is_repair(&call.method) {
-                self.drop_state_for_guard(address, &mut changes)?;
+                events::drop_state_for_guard(&self.group, address, &mut changes)?;
             } else {
-                self.keep_state_for_guard(address, &mut changes)?;
+                events::keep_state_for_guard(&self.group, address, &mut changes)?;
             }
-            self.remove_timers(address, &mut changes)?;
-            self.erase_history(address, &mut changes)?;
+            stored_jobs::remove_timers(&self.group, address, &mut changes)?;
+            self.parts.history.erase_history(
+                &self.group,
+                address,
+                self.parts.runs.may_exist,
+                &mut changes,
+            )?;
             effects.jobs.retain(|(job, _)| !job.is_timer());
         } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
             // Before the jobs of the method, which may replace or cancel it.
-            self.put_job(address, &self.repeated(job, beat.due_ms())?, Some(beat), &mut changes)?;
+            stored_jobs::put_job(
+                &self.group,
+                address,
+                &stored_jobs::repeated(&self.group, job, beat.due_ms())?,
+                Some(beat),
+                &mut changes,
+            )?;
         }
         if !effects.deletes {
-            self.add_past_call(call, is_error, &mut changes)?;
+            history::add_past_call(&self.group, call, is_error, &mut changes)?;
         }
         if planted(Mutant::SortMessagesById) {
             effects.jobs.sort_by_key(|(job, _)| job.id());
         }
         for (job, schedule) in effects.jobs {
-            self.pass_trace_on(call, &job, &schedule, &mut changes)?;
+            traces::pass_trace_on(&self.group, call, &job, &schedule, &mut changes)?;
             self.schedule(call, job, schedule, &mut changes)?;
         }
 
         // Nothing fails from here on.
         if let Some(collected) = collected {
-            self.write_elements(address, *collected, &mut changes);
+            collections::write_elements(&mut self.group, address, *collected, &mut changes);
         }
-        self.pending.write(changes);
+        self.group.pending.write(changes);
         if planted(Mutant::RemoveTimerSeparately) {
-            self.pending.cut();
+            self.group.pending.cut();
         }
         Ok(reply)
-    }
-
-    /// Each beat of a timer has an id of its own.
-    fn repeated(&self, timer: &Job, due_ms: u64) -> Result<Job, EntityError> {
-        let id = self.local.caller.new_id();
-        let placeholder = Outgoing::new("", b"-", Some(""), &());
-        let next =
-            Starter::new(id, due_ms).timer(timer.name().clone(), id, Some((Duration::ZERO, placeholder)));
-        let action = timer.action().cloned().ok_or(EntityError::Unknown)?;
-        Ok(next.map_err(EntityError::Failed)?.answered(due_ms, action))
-    }
-
-    /// A timer that has this schedule already keeps its next beat, which may be overdue.
-    fn set_interval(
-        &self,
-        address: &Address,
-        job: &Job,
-        beat: Repeat,
-        first_ms: u64,
-        changes: &mut Changes,
-    ) -> Result<(), EntityError> {
-        match self.job_after(changes, &address.job(job))? {
-            Some(StoredJob { job: earlier, beat: Some(next) })
-                if next.continues(&beat, first_ms, self.now_ms()) =>
-            {
-                if earlier.action() == job.action() {
-                    return Ok(());
-                }
-                self.put_job(address, &self.repeated(job, next.due_ms())?, Some(next), changes)
-            }
-            _ => self.put_job(address, job, Some(beat), changes),
-        }
-    }
-
-    /// Whether a timer is due, and so is an equal one of its name. A timer starts only once it is stored, so one that
-    /// each call of a busy key replaced would never fire.
-    fn is_due_already(&self, address: &Address, timer: &Job, changes: &Changes) -> Result<bool, EntityError> {
-        let is_due = |job: &Job| job.due_ms().is_some_and(|due_ms| due_ms <= self.now_ms());
-        if !is_due(timer) {
-            return Ok(false);
-        }
-
-        let earlier = self.job_after(changes, &address.job(timer))?.filter(|earlier| earlier.beat.is_none());
-        Ok(earlier.is_some_and(|StoredJob { job, .. }| {
-            is_due(&job) && job.error().is_none() && job.action() == timer.action()
-        }))
     }
 
     fn schedule(
@@ -189,31 +157,42 @@ impl Leader {
 
         let is_for_entity = receiver.is_some_and(|receiver| self.local.entities.contains_key(receiver));
         match schedule {
-            Schedule::Run(entity) => self.add_run(call, entity, &job, changes),
-            Schedule::CancelRun => self.cancel_run(address, &crate::store::runs::name_of(&job), changes),
-            Schedule::TerminateRun => {
-                self.terminate_run(address, &crate::store::runs::name_of(&job), changes)
+            Schedule::Run(entity) => self.parts.runs.add_run(&self.group, call, entity, &job, changes),
+            Schedule::CancelRun => {
+                self.parts.runs.cancel_run(&self.group, address, &crate::store::runs::name_of(&job), changes)
             }
+            Schedule::TerminateRun => self.parts.runs.terminate_run(
+                &self.group,
+                address,
+                &crate::store::runs::name_of(&job),
+                changes,
+            ),
             Schedule::Strict if !is_for_entity => {
                 Err(EntityError::Failed("only messages to entities have an order: use `send`".to_owned()))
             }
             Schedule::Strict => {
-                self.require_upgrade("strict messages")?;
-                self.enqueue(address, Queued { job, is_strict: true }, changes)
+                self.group.require_upgrade("strict messages")?;
+                queues::enqueue(&self.group, address, Queued { job, is_strict: true }, changes)
             }
             // During an upgrade `send` has to go on, and has no order, as before.
-            Schedule::Ordered if is_for_entity && self.upgrade.is_ok() => {
-                self.enqueue(address, Queued { job, is_strict: false }, changes)
+            Schedule::Ordered if is_for_entity && self.group.upgrade.is_ok() => {
+                queues::enqueue(&self.group, address, Queued { job, is_strict: false }, changes)
             }
             Schedule::Repeating(beat, first_ms) => {
                 match beat {
-                    Repeat::Interval(_) => self.require_upgrade("repeating timers")?,
+                    Repeat::Interval(_) => self.group.require_upgrade("repeating timers")?,
                     Repeat::Calendar(_) => self.local.caller.require_calendar()?,
                 }
-                self.set_interval(address, &job, beat, first_ms, changes)
+                stored_jobs::set_interval(&self.group, address, &job, beat, first_ms, changes)
             }
-            Schedule::Independent if job.is_timer() && self.is_due_already(address, &job, changes)? => Ok(()),
-            Schedule::Ordered | Schedule::Independent => self.put_job(address, &job, None, changes),
+            Schedule::Independent
+                if job.is_timer() && stored_jobs::is_due_already(&self.group, address, &job, changes)? =>
+            {
+                Ok(())
+            }
+            Schedule::Ordered | Schedule::Independent => {
+                stored_jobs::put_job(&self.group, address, &job, None, changes)
+            }
         }
     }
 }

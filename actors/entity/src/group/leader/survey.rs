@@ -34,10 +34,20 @@ pub(super) struct Survey {
     has_counted_runs: bool,
 }
 
+/// What one survey reads.
+struct Plan {
+    /// The parts of the indexes that have due jobs without a place.
+    waiting: Vec<KeyRange>,
+    counts_queues: bool,
+    seeks_names: bool,
+    counts_stuck_runs: bool,
+}
+
 impl Survey {
     /// A restore brings other rows. They are in the store by the next survey.
     pub(super) fn look_again(&mut self, now: Moment) {
-        (self.has_seen_names, self.next_at) = (false, now + SURVEY_EVERY);
+        self.has_seen_names = false;
+        self.next_at = now + SURVEY_EVERY;
         self.note_queue();
     }
 
@@ -48,54 +58,78 @@ impl Survey {
     pub(super) fn note_queue(&self) {
         self.has_no_queues.store(false, Relaxed);
     }
+
+    pub(super) fn stuck_runs(&self) -> usize {
+        self.stuck_runs.load(Relaxed)
+    }
+
+    /// Returns whether a survey is due, and counts it as made.
+    fn take_turn(&mut self, now: Moment) -> bool {
+        let is_due = now >= self.next_at;
+        if is_due {
+            self.next_at = now + SURVEY_EVERY;
+        }
+        is_due
+    }
+
+    /// `None` while all is well, so that nothing is read.
+    fn plan(&mut self, waiting: Vec<KeyRange>, has_strangers: bool) -> Option<Plan> {
+        // A backlog that has ended is reported once more, as empty.
+        let counts_jobs =
+            std::mem::replace(&mut self.had_backlog, !waiting.is_empty()) || !waiting.is_empty();
+        let plan = Plan {
+            waiting,
+            counts_queues: !self.has_no_queues.swap(true, Relaxed),
+            seeks_names: !self.has_seen_names || has_strangers,
+            counts_stuck_runs: !self.has_counted_runs || self.stuck_runs() > 0,
+        };
+        (counts_jobs || plan.counts_queues || plan.seeks_names || plan.counts_stuck_runs).then_some(plan)
+    }
+
+    fn note_begun(&mut self) {
+        self.has_seen_names = true;
+        self.has_counted_runs = true;
+    }
 }
 
 impl Leader {
     pub(crate) fn stuck_runs(&self) -> usize {
-        self.survey.stuck_runs.load(Relaxed)
+        self.survey.stuck_runs()
     }
 
-    /// It reads nothing while all is well.
     pub(super) fn survey(&mut self, now: Moment) {
-        if now < self.survey.next_at {
+        if !self.survey.take_turn(now) {
             return;
         }
-        self.survey.next_at = now + SURVEY_EVERY;
+        let group = self.group.id;
+        let now_ms = self.group.now_ms();
+        let has_strangers = locked(&self.local.strangers).contains_key(&group);
+        let Some(plan) = self.survey.plan(self.jobs.waiting_rows(now_ms), has_strangers) else { return };
 
-        let (group, now_ms) = (self.group, self.now_ms());
-        let waiting = self.jobs.waiting_rows(now_ms);
-        let counts =
-            std::mem::replace(&mut self.survey.had_backlog, !waiting.is_empty()) || !waiting.is_empty();
-        let seeks_names = !self.survey.has_seen_names || locked(&self.local.strangers).contains_key(&group);
+        let local = self.local.clone();
+        let rows = self.group.pending.stored.snapshot();
         let has_no_queues = self.survey.has_no_queues.clone();
-        let counts_queues = !has_no_queues.swap(true, Relaxed);
-        let stuck_runs =
-            (!self.survey.has_counted_runs || self.stuck_runs() > 0).then(|| self.survey.stuck_runs.clone());
-        if !counts && !counts_queues && !seeks_names && stuck_runs.is_none() {
-            return;
-        }
-
-        let (local, rows) = (self.local.clone(), self.pending.stored.snapshot());
+        let stuck_runs = self.survey.stuck_runs.clone();
         let survey = move || {
             // Reads for calls and jobs report any error.
-            if let Ok(mut backlog) = backlog(&rows, &waiting, now_ms) {
-                if counts_queues && add_queues(&rows, now_ms, &mut backlog).unwrap_or(true) {
+            if let Ok(mut backlog) = backlog(&rows, &plan.waiting, now_ms) {
+                if plan.counts_queues && add_queues(&rows, now_ms, &mut backlog).unwrap_or(true) {
                     has_no_queues.store(false, Relaxed);
                 }
                 local.node.note_backlog("entities", group, backlog);
             }
-            if let Some(shown) = stuck_runs
+            if plan.counts_stuck_runs
                 && let Ok(count) = count_stuck_runs(&rows)
             {
-                shown.store(count, Relaxed);
+                stuck_runs.store(count, Relaxed);
             }
-            if seeks_names {
+            if plan.seeks_names {
                 let _ = note_strangers(&local, group, &rows);
                 let _ = note_later_versions(&local, &rows);
             }
         };
         if self.local.node.spawner.on_pool(survey).is_ok() {
-            (self.survey.has_seen_names, self.survey.has_counted_runs) = (true, true);
+            self.survey.note_begun();
         }
     }
 }
@@ -161,7 +195,7 @@ fn note_strangers(local: &NodeState, group: GroupId, rows: &Table) -> Result<(),
 fn note_later_versions(local: &NodeState, rows: &Table) -> Result<(), StoreError> {
     for kind in local.entities.values() {
         let sample = rows.page(&KeyRange::prefix(&rows::states(kind.name, "")), SAMPLE_BYTES)?.rows;
-        let later = sample.iter().find(|(_, state)| crate::call::state::split(state).0 > kind.version);
+        let later = sample.iter().find(|(_, state)| crate::call::api::state::split(state).0 > kind.version);
         if let Some(address) = later.and_then(|(row, _)| Address::of_row(row)) {
             local.notice(
                 Concern::LaterVersion,
@@ -171,4 +205,27 @@ fn note_later_versions(local: &NodeState, rows: &Table) -> Result<(), StoreError
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_read_while_all_is_well() {
+        let mut survey = Survey::default();
+        assert!(survey.take_turn(Moment::ZERO) && !survey.take_turn(SURVEY_EVERY / 2));
+        assert!(survey.plan(Vec::new(), false).is_some_and(|plan| plan.seeks_names && plan.counts_queues));
+        survey.note_begun();
+        assert!(survey.plan(Vec::new(), false).is_none());
+
+        assert!(survey.plan(vec![KeyRange::all()], false).is_some());
+        assert!(survey.plan(Vec::new(), false).is_some(), "the end of a backlog is reported");
+        assert!(survey.plan(Vec::new(), false).is_none());
+
+        survey.note_stuck_runs();
+        assert!(
+            survey.plan(Vec::new(), false).is_some_and(|plan| plan.counts_stuck_runs && !plan.seeks_names)
+        );
+    }
 }

@@ -1,7 +1,11 @@
 //! Makes the [cuts](crate::store::archive) for an archive, and reads the logs of all groups up to them.
 
-use crate::call::caller::Caller;
-use crate::call::protocol::{ArchiveTask, Fault, LogPage, Order, Peeked, Read, Request};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::Task;
+use crate::call::wire::protocol::{Fault, LogPage, Peeked};
+use crate::call::wire::requests::{
+    BeginArchive, CutArchive, PeekArchive, Question, ReadEntries, ReadMembers,
+};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::raft::message::{Config, Position};
@@ -11,7 +15,6 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
 use ringwork_server::operate::backup::protocol::ArchiveCursor;
-use serde::de::DeserializeOwned;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +24,11 @@ const STEP_BYTES: usize = 8 * 1024 * 1024;
 const GROUPS_AT_A_TIME: usize = 16;
 const PAGE_WITHIN: Duration = Duration::from_secs(3);
 
-async fn ask_all<T: DeserializeOwned>(
+async fn ask_all<Q: Question<Sent = Task>>(
     caller: &Arc<Caller>,
-    task: impl Fn(usize) -> ArchiveTask,
-) -> Result<Vec<T>, EntityError> {
-    try_join_all(
-        caller.layout().await?.groups().map(|group| caller.ask(group, task(group.into()).into_task())),
-    )
-    .await
+    question: impl Fn(usize) -> Q,
+) -> Result<Vec<Q::Reply>, EntityError> {
+    try_join_all(caller.layout().await?.groups().map(|group| caller.ask(group, question(group.into())))).await
 }
 
 async fn read(
@@ -37,20 +37,14 @@ async fn read(
     after: LogPlace,
     through: u64,
 ) -> Result<LogPage, EntityError> {
-    let ask = |node| {
-        caller.ask_node(
-            node,
-            Request::Replica { group, order: Order::Entries { after, through } },
-            PAGE_WITHIN,
-        )
-    };
+    let ask = |node| caller.ask_node(node, ReadEntries { group, after, through }, PAGE_WITHIN);
     if let Some(leader) = caller.known_leader(group)
         && let Ok(Some(page)) = ask(leader).await
     {
         return Ok(page);
     }
 
-    let (_, config): (Position, Config) = caller.read(group, Read::Members).await?;
+    let (_, config): (Position, Config) = caller.ask(group, ReadMembers {}).await?;
     let (leader, mut is_lost) = (caller.known_leader(group), true);
     for (id, node) in config.all().filter(|(_, node)| caller.reaches(*node) || Some(*node) == leader) {
         match ask(node).await {
@@ -76,7 +70,7 @@ pub(crate) async fn step(
 ) -> Result<(ArchiveCursor, Vec<(u64, Blob)>), EntityError> {
     if cursor.places.is_empty() {
         let begun: Vec<(Position, Config)> =
-            ask_all(caller, |_| ArchiveTask::Begin(archive.to_owned())).await?;
+            ask_all(caller, |_| BeginArchive { archive: archive.to_owned() }).await?;
         cursor.places.extend(begun.into_iter().map(|(Position { term, index }, _)| LogPlace {
             term,
             index,
@@ -127,7 +121,7 @@ async fn make_cut(
         until_ms,
     };
     let peeked: Vec<Peeked> =
-        ask_all(caller, |group| ArchiveTask::Peek(reader(group, cursor.complete_cut))).await?;
+        ask_all(caller, |group| PeekArchive { reader: reader(group, cursor.complete_cut) }).await?;
     if peeked.contains(&Peeked::Gap) {
         return Err(EntityError::Conflict);
     }
@@ -139,7 +133,7 @@ async fn make_cut(
     // The replies have brought the cuts of all leaders, so each call that has ended is below this one.
     let cut = caller.cut.raise(caller.cut.get() + 1);
     let reached: Vec<(Position, Config)> =
-        ask_all(caller, |group| ArchiveTask::Cut(reader(group, cut))).await?;
+        ask_all(caller, |group| CutArchive { reader: reader(group, cut) }).await?;
     let mut indexes = Vec::from_iter(reached.iter().map(|(position, _)| position.index));
     if planted(Mutant::ApplyPartialCut) {
         indexes

@@ -1,7 +1,8 @@
 //! Takes a snapshot of all groups, reads it, and restores it. An item of the backup is one row with its key.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::{Fault, Read, ReplyTo, Request, RestoreStep, Task};
+use crate::call::routing::caller::{Caller, WITHIN};
+use crate::call::wire::protocol::{Fault, ReplyTo, Request, RestoreStep, Task};
+use crate::call::wire::requests::{HoldMessages, Question, ReadMembers, ReadSnapshot, Restore, TakeSnapshot};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{self, GroupId};
@@ -13,7 +14,6 @@ use futures_util::future::{join_all, try_join_all};
 use ringwork_cluster::backup::{Page, rows};
 use ringwork_cluster::context::condition::is_of_earlier_release;
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::codec;
 use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,12 @@ pub(crate) const EMPTY: &str = "empty";
 const KEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// Waits for all groups, also if one fails.
-pub(crate) async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
+pub(crate) async fn at_all<Q: Question<Sent = Task> + Clone>(
+    caller: &Arc<Caller>,
+    question: Q,
+) -> Result<Vec<Q::Reply>, EntityError> {
     let results =
-        join_all(caller.layout().await?.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
+        join_all(caller.layout().await?.groups().map(|group| caller.ask(group, question.clone()))).await;
     results.into_iter().collect()
 }
 
@@ -35,11 +38,9 @@ pub(crate) async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>
 pub(crate) async fn snapshot(local: &NodeState) -> Result<String, EntityError> {
     let id = local.random();
     // If a group has no leader, the others need not hold their messages back.
-    at_all(&local.caller, Task::Read(Read::Members)).await?;
-    at_all(&local.caller, Task::Hold(id)).await?;
-    at_all(&local.caller, Task::Read(Read::Snapshot(id)))
-        .await
-        .inspect_err(|_| release(&local.caller, id))?;
+    at_all(&local.caller, ReadMembers {}).await?;
+    at_all(&local.caller, HoldMessages { snapshot: id }).await?;
+    at_all(&local.caller, TakeSnapshot { snapshot: id }).await.inspect_err(|_| release(&local.caller, id))?;
     Ok(id.to_string())
 }
 
@@ -78,7 +79,7 @@ pub(crate) async fn read(
     let intended = caller.intended(group);
     members.sort_by_key(|node| !intended.contains(node));
     for node in caller.known_leader(group).into_iter().chain(members) {
-        let request = Request::ReadSnapshot { id, group, from: Blob(from.clone()), bytes };
+        let request = ReadSnapshot { id, group, from: Blob(from.clone()), bytes };
         let found: disk::Page = match caller.ask_node(node, request, WITHIN).await {
             Ok(found) => found,
             Err(Fault::Error(error)) => return Err(error),
@@ -97,11 +98,9 @@ pub(crate) async fn read(
 
 /// [`EntityError::Conflict`] means that the cluster has entities.
 pub(crate) async fn begin(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
-    let step = |step| at_all(caller, Task::Restore(backup.to_owned(), step));
+    let step = |step| at_all(caller, Restore { backup: backup.to_owned(), step });
     let begun = match step(RestoreStep::Check).await {
-        Ok(finished) if finished.iter().all(|one| codec::decode(one).unwrap_or(false)) => {
-            Err(EntityError::Conflict)
-        }
+        Ok(finished) if !finished.contains(&false) => Err(EntityError::Conflict),
         Ok(_) => step(RestoreStep::Begin).await.map(drop),
         Err(error) => Err(error),
     };
@@ -134,11 +133,15 @@ pub(crate) async fn write(local: &NodeState, backup: &str, items: Vec<Bytes>) ->
     }
 
     let write = |(group, rows)| {
-        caller.run(group, Task::Restore(backup.to_owned(), RestoreStep::Write(rows)), 3 * WITHIN)
+        caller.ask_within(
+            group,
+            Restore { backup: backup.to_owned(), step: RestoreStep::Write(rows) },
+            3 * WITHIN,
+        )
     };
     try_join_all(by_group.into_iter().map(write)).await.map(drop)
 }
 
 pub(crate) async fn finish(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
-    at_all(caller, Task::Restore(backup.to_owned(), RestoreStep::Finish)).await.map(drop)
+    at_all(caller, Restore { backup: backup.to_owned(), step: RestoreStep::Finish }).await.map(drop)
 }

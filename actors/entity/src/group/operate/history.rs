@@ -1,7 +1,8 @@
 //! Lists the runs that have ended, from all groups.
 
-use crate::call::caller::Caller;
-use crate::call::protocol::{FoundRuns, Read, RunSearch};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::{FoundRuns, RunSearch};
+use crate::call::wire::requests::FindEndedRuns;
 use crate::error::EntityError;
 use crate::store::disk::parse;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,7 +21,7 @@ pub(crate) async fn ended_runs(
     let groups = caller.layout().await?.groups();
     let of_group =
         RunSearch { most: (4 * search.most / groups.len() + 16).min(search.most), ..search.clone() };
-    let read = |group| caller.read(group, Read::EndedRuns(Box::new(of_group.clone())));
+    let read = |group| caller.ask(group, FindEndedRuns { search: of_group.clone() });
     let found: Vec<FoundRuns> =
         stream::iter(groups).map(read).buffered(GROUPS_AT_A_TIME).try_collect().await?;
 

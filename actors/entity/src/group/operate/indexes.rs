@@ -1,14 +1,13 @@
 //! Shows how far the indexes are built, and has them built again.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::{Read, Task};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::requests::{ReadRow, Reindex};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{GroupId, parse};
 use crate::store::indexes::{self, IndexRecord};
 use futures_util::future::{join_all, try_join_all};
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::codec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -28,8 +27,8 @@ pub(crate) struct EntityIndex {
 
 async fn record(caller: &Arc<Caller>, group: GroupId, entity: &str) -> Result<IndexRecord, EntityError> {
     caller.require_upgrade("indexes")?;
-    let read = Task::Read(Read::Row(Blob(indexes::record(entity))));
-    let row: Option<Blob> = codec::decode(&caller.run(group, read, ANSWER_WITHIN).await?)?;
+    let read = ReadRow { row: Blob(indexes::record(entity)) };
+    let row = caller.ask_within(group, read, ANSWER_WITHIN).await?;
     Ok(row.as_deref().map(parse).transpose()?.unwrap_or_default())
 }
 
@@ -63,6 +62,6 @@ pub(crate) async fn status(local: &NodeState) -> Vec<EntityIndex> {
 
 pub(crate) async fn rebuild(caller: &Arc<Caller>, entity: &str) -> Result<(), EntityError> {
     caller.require_upgrade("indexes")?;
-    let begin = |group| caller.run(group, Task::Reindex(entity.to_owned()), WITHIN);
+    let begin = |group| caller.ask(group, Reindex { entity: entity.to_owned() });
     try_join_all(caller.layout().await?.groups().map(begin)).await.map(drop)
 }

@@ -1,9 +1,10 @@
 //! Lists the keys of an entity, and shows or repairs one.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::inspect::{self, ElementPage, WantedElements};
-use crate::call::method::ELEMENTS;
-use crate::call::protocol::{Call, Identity, Read, Task};
+use crate::call::api::inspect::{self, ElementPage, WantedElements};
+use crate::call::api::method::ELEMENTS;
+use crate::call::routing::caller::{Caller, WITHIN};
+use crate::call::wire::protocol::{Call, Identity, Task};
+use crate::call::wire::requests::{ReadKeys, ReadRow, ShowRuns};
 use crate::error::EntityError;
 use crate::store::disk::{GroupId, parse};
 use crate::store::rows::{self, Address, Collections};
@@ -89,7 +90,7 @@ pub(crate) async fn list(
     // Keys spread evenly. If one group has more than this, the page ends with its last one.
     let share = (4 * most / groups.len() + 16).min(most + 1);
     let read =
-        |group| caller.read(group, Read::Keys { prefix: prefix.clone(), from: from.clone(), most: share });
+        |group| caller.ask(group, ReadKeys { prefix: prefix.clone(), from: from.clone(), most: share });
     let pages: Vec<Vec<Blob>> =
         stream::iter(groups).map(read).buffered(GROUPS_AT_A_TIME).try_collect().await?;
 
@@ -105,15 +106,15 @@ pub(crate) async fn list(
 
 pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<EntityKey, EntityError> {
     let group = caller.layout().await?.group_of(address);
-    let state: Option<Blob> = caller.read(group, Read::Row(Blob(address.state()))).await?;
-    let newest: Option<Blob> = caller.read(group, Read::Row(Blob(address.newest_event()))).await?;
+    let state: Option<Blob> = caller.ask(group, ReadRow { row: Blob(address.state()) }).await?;
+    let newest: Option<Blob> = caller.ask(group, ReadRow { row: Blob(address.newest_event()) }).await?;
     let prefix = Blob(address.timer(""));
     let name_at = prefix.len();
     let timers: Vec<Blob> =
-        caller.read(group, Read::Keys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
+        caller.ask(group, ReadKeys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
 
-    let shown = state.as_deref().map(crate::call::state::shown).unwrap_or_default();
-    let listed: Option<Blob> = caller.read(group, Read::Row(Blob(address.collections()))).await?;
+    let shown = state.as_deref().map(crate::call::api::state::shown).unwrap_or_default();
+    let listed: Option<Blob> = caller.ask(group, ReadRow { row: Blob(address.collections()) }).await?;
     let listed: Collections = listed.as_deref().map(parse).transpose()?.unwrap_or_default();
     let collections =
         inspect::collections(&shown, "").into_iter().filter(|(_, it)| listed.ids.contains(&it.id));
@@ -124,14 +125,14 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
         bytes: it.bytes,
     });
 
-    let has_runs = caller.read::<Option<Blob>>(group, Read::Row(Blob(address.runs()))).await?.is_some();
+    let has_runs = caller.ask(group, ReadRow { row: Blob(address.runs()) }).await?.is_some();
     Ok(EntityKey {
         runs: if has_runs { runs(caller, address.clone(), KEYS_MAX).await? } else { Vec::new() },
         collections: collections.collect(),
         group,
         leader: caller.known_leader(group).map(|node| caller.names(&[node])),
         state: shown,
-        version: state.as_deref().map(|state| crate::call::state::split(state).0),
+        version: state.as_deref().map(|state| crate::call::api::state::split(state).0),
         bytes: state.map_or(0, |state| state.len()),
         newest_event: newest.as_deref().map_or(Ok(0), parse)?,
         timers: timers.iter().map(|row| String::from_utf8_lossy(&row[name_at..]).into_owned()).collect(),
@@ -143,7 +144,7 @@ pub(crate) async fn runs(
     address: Address,
     awaits: usize,
 ) -> Result<Vec<RunStatus>, EntityError> {
-    caller.ask(caller.layout().await?.group_of(&address), Task::ShowRuns(address, awaits)).await
+    caller.ask(caller.layout().await?.group_of(&address), ShowRuns { address, awaits }).await
 }
 
 pub(crate) async fn elements(
@@ -158,9 +159,8 @@ pub(crate) async fn elements(
 }
 
 pub(crate) async fn largest(caller: &Arc<Caller>, most: usize) -> Result<Vec<LargeKey>, EntityError> {
-    let read = |group| {
-        caller.read(group, Read::Keys { prefix: vec![rows::SIZE].into(), from: Blob::default(), most })
-    };
+    let read =
+        |group| caller.ask(group, ReadKeys { prefix: vec![rows::SIZE].into(), from: Blob::default(), most });
     let layout = caller.layout().await?;
     let mut found: Vec<Blob> =
         stream::iter(layout.groups()).map(read).buffered(GROUPS_AT_A_TIME).try_concat().await?;

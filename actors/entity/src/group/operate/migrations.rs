@@ -1,9 +1,9 @@
 //! Has all keys of an entity converted, and shows how far that is.
 
 use super::backup::at_all;
-use crate::call::caller::Caller;
-use crate::call::method::Kind;
-use crate::call::protocol::{Read, Task};
+use crate::call::api::method::Kind;
+use crate::call::routing::caller::Caller;
+use crate::call::wire::requests::{Migrate, ReadKeys, ReadRow};
 use crate::error::EntityError;
 use crate::store::disk::{GroupId, parse};
 use crate::store::migrations::{self, KeyProgress, Search};
@@ -76,7 +76,7 @@ pub(crate) async fn begin(caller: &Arc<Caller>, kind: &Kind) -> Result<(), Entit
         )));
     }
 
-    at_all(caller, Task::Migrate(kind.name.to_owned(), kind.version)).await.map(drop)
+    at_all(caller, Migrate { entity: kind.name.to_owned(), version: kind.version }).await.map(drop)
 }
 
 async fn read_row<T: Wire>(
@@ -84,7 +84,7 @@ async fn read_row<T: Wire>(
     group: GroupId,
     row: Bytes,
 ) -> Result<Option<T>, EntityError> {
-    let value: Option<Blob> = caller.read(group, Read::Row(Blob(row))).await?;
+    let value: Option<Blob> = caller.ask(group, ReadRow { row: Blob(row) }).await?;
     Ok(value.as_deref().map(parse).transpose()?)
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn status(caller: &Arc<Caller>, kind: &Kind) -> Result<Migratio
         let search: Option<Search> = read_row(caller, group, migrations::search_row(kind.name)).await?;
         let prefix = Blob(migrations::key_row((kind.name, "")));
         let rows: Vec<Blob> =
-            caller.read(group, Read::Keys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
+            caller.ask(group, ReadKeys { prefix, from: Blob::default(), most: KEYS_MAX }).await?;
         let keys = try_join_all(rows.iter().map(|row| read_row::<KeyProgress>(caller, group, row.0.clone())))
             .await?;
         Ok::<_, EntityError>((search, rows.into_iter().zip(keys)))

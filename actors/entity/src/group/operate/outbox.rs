@@ -1,7 +1,7 @@
 //! The jobs of entities for `ringwork outbox`.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::{Read, Task};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::requests::{ReadKeys, ReadRow, ReplaceJob};
 use crate::error::EntityError;
 use crate::store::jobs::StoredJob;
 use crate::store::rows::{Address, FAILING};
@@ -20,9 +20,7 @@ pub(crate) async fn failing(
     most: usize,
 ) -> Result<Vec<(String, Job)>, EntityError> {
     let read = async |group, from| {
-        caller
-            .read::<Vec<Blob>>(group, Read::Keys { prefix: vec![FAILING].into(), from, most: JOBS_AT_A_TIME })
-            .await
+        caller.ask(group, ReadKeys { prefix: vec![FAILING].into(), from, most: JOBS_AT_A_TIME }).await
     };
     let has_any =
         async |group| read(group, Blob::default()).await.map(|page| (!page.is_empty()).then_some(group));
@@ -37,8 +35,7 @@ pub(crate) async fn failing(
             let Some(last) = indexes.last() else { break };
             from = [last, &[0][..]].concat().into();
 
-            let rows =
-                indexes.iter().map(|index| caller.read::<Option<Blob>>(group, Read::Row(index[1..].into())));
+            let rows = indexes.iter().map(|index| caller.ask(group, ReadRow { row: index[1..].into() }));
             for (index, row) in indexes.iter().zip(try_join_all(rows).await?) {
                 let Some((address, row)) = Address::of_row(index).zip(row) else { continue };
                 let job = StoredJob::parse(&row)?.job;
@@ -52,8 +49,5 @@ pub(crate) async fn failing(
 
 pub(crate) async fn replace(caller: &Arc<Caller>, entity: &str, job: Job) -> Result<(), EntityError> {
     let address = Address::new(entity, job.name().key())?;
-    caller
-        .run(caller.layout().await?.group_of(&address), Task::ReplaceJob(address, Box::new(job)), WITHIN)
-        .await
-        .map(drop)
+    caller.ask(caller.layout().await?.group_of(&address), ReplaceJob { address, job }).await.map(drop)
 }

@@ -1,8 +1,8 @@
 //! Passes the rows of an archive to the groups of this cluster, which may have any number of them.
 
 use super::backup::{at_all, groups_of};
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::ArchiveTask;
+use crate::call::routing::caller::Caller;
+use crate::call::wire::requests::{ApplyRows, ClaimStandby, NoteStandby};
 use crate::error::EntityError;
 use crate::store::archive::Standby;
 use crate::store::disk::GroupId;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 /// Afterwards no group takes rows of an earlier command.
 pub(crate) async fn claim(caller: &Arc<Caller>, archive: String) -> Result<Standby, EntityError> {
-    let standby: Standby = caller.ask(0, ArchiveTask::Claim(archive.clone(), None).into_task()).await?;
+    let standby: Standby = caller.ask(0, ClaimStandby { archive: archive.clone(), command: None }).await?;
     if !standby.is_sealed {
-        at_all(caller, ArchiveTask::Claim(archive, Some(standby.turn.0)).into_task()).await?;
+        at_all(caller, ClaimStandby { archive, command: Some(standby.turn.0) }).await?;
     }
     Ok(standby)
 }
@@ -31,9 +31,9 @@ pub(crate) async fn note(
 ) -> Result<Standby, EntityError> {
     // A group that has had no rows for a while may have been recovered meanwhile.
     if standby.is_sealed {
-        at_all(caller, ArchiveTask::Apply(archive.clone(), standby.turn, Vec::new()).into_task()).await?;
+        at_all(caller, ApplyRows { archive: archive.clone(), turn: standby.turn, rows: Vec::new() }).await?;
     }
-    caller.run(0, ArchiveTask::Note(archive, standby.clone()).into_task(), WITHIN).await.map(|_| standby)
+    caller.ask(0, NoteStandby { archive, standby: standby.clone() }).await.map(|()| standby)
 }
 
 /// A row without an item is removed.
@@ -64,8 +64,6 @@ pub(crate) async fn apply(
         groups_of(layout, &change.0)?
             .for_each(|group| by_group.entry(group).or_default().push(change.clone()));
     }
-    let write = |(group, rows)| {
-        caller.run(group, ArchiveTask::Apply(archive.to_owned(), turn, rows).into_task(), WITHIN)
-    };
+    let write = |(group, rows)| caller.ask(group, ApplyRows { archive: archive.to_owned(), turn, rows });
     try_join_all(by_group.into_iter().map(write)).await.map(drop)
 }

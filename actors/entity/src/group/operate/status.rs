@@ -1,7 +1,8 @@
 //! Asks all nodes for their replicas, to show the groups, and to restart those that have lost their majority for good.
 
-use crate::call::caller::{Caller, WITHIN};
-use crate::call::protocol::{Order, ReplicaStatus, Request, SKIPPED_TERMS};
+use crate::call::routing::caller::{Caller, WITHIN};
+use crate::call::wire::protocol::{ReplicaStatus, SKIPPED_TERMS};
+use crate::call::wire::requests::{Condemn, DescribeRows, ReadStatus, Recreate, Retire};
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::raft::message::{Config, ReplicaId};
@@ -55,8 +56,8 @@ struct Survey {
 impl Survey {
     async fn ask(&mut self, caller: &Caller, nodes: &[NodeId]) {
         let ask = async |node: &NodeId| {
-            let request = Request::Replica { group: self.group, order: Order::Status { doubts: false } };
-            (*node, caller.ask_node::<Option<ReplicaStatus>>(*node, request, ANSWER_WITHIN).await)
+            let request = ReadStatus { group: self.group, doubts: false };
+            (*node, caller.ask_node(*node, request, ANSWER_WITHIN).await)
         };
         let unasked =
             nodes.iter().filter(|node| !self.replicas.contains_key(node) && !self.silent.contains(node));
@@ -78,8 +79,8 @@ impl Survey {
 
     async fn ask_for_rows(&mut self, caller: &Caller) -> Result<(), EntityError> {
         for node in self.replicas.keys() {
-            let request = Request::Replica { group: self.group, order: Order::Rows };
-            let rows = caller.ask_node::<Option<_>>(*node, request, ANSWER_WITHIN).await;
+            let request = DescribeRows { group: self.group };
+            let rows = caller.ask_node(*node, request, ANSWER_WITHIN).await;
             let rows =
                 rows.map_err(|_| EntityError::Refused(format!("no answer from {}", caller.names(&[*node]))))?;
             self.rows.extend(rows.map(|rows| (*node, rows)));
@@ -169,27 +170,32 @@ impl Survey {
     /// All replicas take new ids, so that the former voters can never be a majority again. The best one goes on alone.
     async fn recover(&self, caller: &Caller) -> Result<(), EntityError> {
         let term = self.term() + SKIPPED_TERMS;
-        let last = match self.best() {
-            Some((node, best)) => (*node, Order::Retire { id: best.id, term: Some(term) }),
-            None => (self.intended[0], Order::Recreate { term }),
-        };
-        let others = self.replicas.iter().filter(|(node, _)| **node != last.0);
+        let group = self.group;
+        let best = self.best();
+        let last = best.map_or_else(|| self.intended[0], |(node, _)| *node);
+        let unknown = |_| EntityError::Unknown;
 
         // Unless the chosen rows are whole, the others may have the last copy of something.
-        let keeps_others = self.best().is_some_and(|(_, best)| best.needs_copy);
-        let kept = self
-            .rows
-            .iter()
-            .filter(|(node, (_, is_damaged))| keeps_others && **node != last.0 && !is_damaged);
-        let kept = kept.map(|(node, (generation, _))| (*node, Order::Condemn { generation: *generation }));
-        let retired = others.map(|(node, it)| (*node, Order::Retire { id: it.id, term: None }));
-
-        for (node, order) in kept.chain(retired).chain([last]) {
-            let done =
-                caller.ask_node::<()>(node, Request::Replica { group: self.group, order }, WITHIN).await;
-            done.map_err(|_| EntityError::Unknown)?;
+        if best.is_some_and(|(_, best)| best.needs_copy) {
+            let kept = self.rows.iter().filter(|(node, (_, is_damaged))| **node != last && !is_damaged);
+            for (node, &(generation, _)) in kept {
+                caller.ask_node(*node, Condemn { group, generation }, WITHIN).await.map_err(unknown)?;
+            }
         }
-        Ok(())
+        for (node, replica) in self.replicas.iter().filter(|(node, _)| **node != last) {
+            caller
+                .ask_node(*node, Retire { group, id: replica.id, term: None }, WITHIN)
+                .await
+                .map_err(unknown)?;
+        }
+
+        let done = match best {
+            Some((_, best)) => {
+                caller.ask_node(last, Retire { group, id: best.id, term: Some(term) }, WITHIN).await
+            }
+            None => caller.ask_node(last, Recreate { group, term }, WITHIN).await,
+        };
+        done.map_err(unknown)
     }
 }
 

@@ -5,7 +5,8 @@
 
 use super::round::Round;
 use super::{Change, Event, Group, GroupWorker};
-use crate::call::protocol::{Checksum, Checksumming, Fault, ReplyTo, encoded};
+use crate::call::wire::protocol::{Checksum, Checksumming, Fault, ReplyTo, encoded};
+use crate::call::wire::requests::{Condemn, Question};
 use crate::group::leader::Background;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{GroupId, Table, rows_id};
@@ -158,7 +159,7 @@ impl GroupWorker {
             let cause = "its rows differ from those of other replicas, which replace them".to_owned();
             let condemned =
                 in_store(&local, move |store| store.condemn(&rows_id(id, generation), cause)).await;
-            reply.send(condemned.and_then(|()| encoded(&())));
+            reply.send(condemned.and_then(|()| Condemn::answer(&())));
         });
     }
 

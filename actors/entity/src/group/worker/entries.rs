@@ -1,7 +1,8 @@
 //! Reads committed entries for an archive. Any replica can, because a new leader may lack those before its copy.
 
 use super::GroupWorker;
-use crate::call::protocol::{Fault, LogPage, ReplyTo, encoded};
+use crate::call::wire::protocol::{Fault, LogPage, ReplyTo};
+use crate::call::wire::requests::{Question, ReadEntries};
 use crate::error::EntityError;
 use crate::group::leader::EntryRows;
 use crate::raft::message::Entry;
@@ -57,7 +58,7 @@ impl GroupWorker {
             .and_then(|it| it.replica.as_ref())
             .filter(|it| it.contains(after.into()) && leads_to(after, it.term()));
         let Some((replica, (_, logs))) = replica.zip(self.local.creation.get()) else {
-            return reply.send(encoded(&None::<LogPage>));
+            return reply.send(ReadEntries::answer(&None));
         };
 
         let (logs, through) =
@@ -65,7 +66,7 @@ impl GroupWorker {
         if through <= after.index {
             return reply.send(Err(Fault::Busy));
         }
-        let read = move || encoded(&read_page(&logs, group, after, through)?);
+        let read = move || ReadEntries::answer(&read_page(&logs, group, after, through)?);
         let _ = self.local.node.spawner.on_pool(move || reply.send(read()));
     }
 }

@@ -5,8 +5,8 @@
 
 use super::round::Round;
 use super::{Change, Event, Group, GroupWorker};
-use crate::call::caller::WITHIN;
-use crate::call::protocol::{CopyPage, Fault, Read, ReplyTo, Task, encoded};
+use crate::call::wire::protocol::{CopyPage, Fault, ReplyTo};
+use crate::call::wire::requests::{CopyRows, Question, ReadMembers};
 use crate::error::EntityError;
 use crate::group::leader::Background;
 use crate::group::node_state::NodeState;
@@ -21,7 +21,6 @@ use ringwork_core::ids::Generation;
 use ringwork_core::knobs;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::codec;
 use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
 use std::sync::Arc;
@@ -56,8 +55,7 @@ async fn copy_rows(
         if let Some(refusal) = entity_hooks::without_space(&local.node) {
             return Err(EntityError::Refused(refusal.to_string()));
         }
-        let CopyPage { applied, page } =
-            codec::decode(&local.caller.run(group, Task::Copy(from), WITHIN).await?)?;
+        let CopyPage { applied, page } = local.caller.ask(group, CopyRows { from }).await?;
         let (position, _) = applied;
         let applied = first.get_or_insert(applied);
         if position < applied.0 {
@@ -97,7 +95,7 @@ impl GroupWorker {
         let end = if planted(Mutant::CopyWithoutReceipts) { rows::CALL_RECEIPT } else { u8::MAX };
         let range = rows::between(from.0, vec![end].into());
         let bytes = knobs::bound("KiB of a copied page", COPY_PAGE_KIB) * 1024;
-        let read = move || encoded(&CopyPage { applied, page: table.page(&range, bytes)? });
+        let read = move || CopyRows::answer(&CopyPage { applied, page: table.page(&range, bytes)? });
         let _ = self.local.node.spawner.on_pool(move || reply.send(read()));
     }
 
@@ -199,7 +197,7 @@ impl GroupWorker {
             let caller = self.local.caller.clone();
             let postbox = self.postbox.clone();
             group.ask(self.round_input.now, async move {
-                let members = caller.read(id, Read::Members).await.ok();
+                let members = caller.ask(id, ReadMembers {}).await.ok();
                 postbox.post_control(Event::Change(Change::Members(id, members)));
             });
         }

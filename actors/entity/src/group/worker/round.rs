@@ -1,7 +1,7 @@
 //! One round of the groups that have anything to do.
 
 use super::{ACTIVE_TICK, Change, Event, Group, GroupWorker, IDLE_TICK};
-use crate::call::protocol::{Frame, ReplyTo, encoded};
+use crate::call::wire::protocol::{Frame, ReplyTo, encoded};
 use crate::group::leader::{EntryRows, Leader};
 use crate::mutant::{Mutant, planted};
 use crate::raft::Replica;
@@ -266,7 +266,7 @@ impl GroupWorker {
         let mut next_tick = if replica.is_active() { ACTIVE_TICK } else { IDLE_TICK };
         // A call that has met the damage gets no answer, so it is repeated at the next leader.
         let may_serve = replica.may_serve() && !input.has_damaged_rows;
-        if let Some(ended) = group.leader.take_if(|leader| !may_serve || leader.term != replica.term()) {
+        if let Some(ended) = group.leader.take_if(|leader| !may_serve || leader.term() != replica.term()) {
             let is_kept = planted(Mutant::KeepRejectedRows) || planted(Mutant::ProposeUnderLaterLeadership);
             group.earlier_leader = is_kept.then_some(ended);
         }

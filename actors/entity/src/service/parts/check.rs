@@ -11,11 +11,11 @@ mod states;
 pub(crate) use replay::share;
 
 use super::{KINDS, Keys, failed};
-use crate::call::method::Kind;
+use crate::call::api::method::Kind;
 use crate::store::rows::{COLLECTIONS, ELEMENT, JOB, NAMED_RECEIPT, QUEUED, RUNS, STATE, join};
 use report::Report;
-use ringwork_cli::operate::backup::extract::{Extract, Selection};
-use ringwork_cli::operate::backup::storage::{PathOrUrl, StorageArguments};
+use ringwork_backup::extract::{Extract, Selection};
+use ringwork_backup::storage::{PathOrUrl, StorageArguments};
 use ringwork_platform::locks::locked;
 use ringwork_server::command::client::{CliError, NodeArguments};
 use ringwork_server::command::progress::Progress;

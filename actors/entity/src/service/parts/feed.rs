@@ -5,7 +5,7 @@
 
 use super::lines::{KeyLine, MODULE, empty_table, names_of};
 use super::{failed, kind_named};
-use crate::call::state::shown;
+use crate::call::api::state::shown;
 use crate::store::disk::{Table, parse};
 use crate::store::item::Item;
 use crate::store::jobs::{Queued, StoredJob};
@@ -14,9 +14,9 @@ use crate::store::rows::{
 };
 use crate::store::runs::workflow_of;
 use bytes::Bytes;
-use ringwork_cli::operate::backup::extract::Selection;
-use ringwork_cli::operate::backup::mirror::{Feed, Mirror};
-use ringwork_cli::operate::backup::warn;
+use ringwork_backup::extract::Selection;
+use ringwork_backup::mirror::{Feed, Mirror};
+use ringwork_backup::warn;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Action;

@@ -1,9 +1,9 @@
 //! The keys of entities as JSON Lines.
 
 use super::{Keys, failed, kind_named};
-use crate::call::collection::scope::Access;
-use crate::call::context::Context;
-use crate::call::method::Input;
+use crate::call::api::collection::scope::Access;
+use crate::call::api::context::Context;
+use crate::call::api::method::Input;
 use crate::error::EntityError;
 use crate::service::admin::{SET_KEY, STATE_JSON_BYTES_MAX};
 use crate::store::disk::{Table, logs_id};
@@ -14,8 +14,8 @@ use crate::store::view::View;
 use actix_web::http::Method;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use ringwork_cli::operate::backup::extract::Extract;
-use ringwork_cli::operate::backup::warn;
+use ringwork_backup::extract::Extract;
+use ringwork_backup::warn;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_server::command::client::{CliError, printable, query_string};
 use ringwork_server::operate::backup::{ImportRequest, Portable};

@@ -3,14 +3,14 @@
 //! Collections are sent first, under new ids. One call then replaces the state, so each key changes at once.
 
 use super::{Keys, failed, kind_named};
-use crate::call::collection::Handle;
-use crate::call::protocol::{Replacement, Staged};
+use crate::call::api::collection::Handle;
+use crate::call::wire::protocol::{Replacement, Staged};
 use crate::service::archive::{REPAIR, RepairOrder};
 use crate::store::rows::Address;
 use actix_rt::task::JoinHandle;
 use bytes::Bytes;
-use ringwork_cli::operate::backup::extract::{Repair, count};
-use ringwork_cli::operate::backup::{post, warn};
+use ringwork_backup::extract::{Repair, count};
+use ringwork_backup::{post, warn};
 use ringwork_core::module::recovery::{Finding, Found};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::codec;

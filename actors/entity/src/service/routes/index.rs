@@ -1,10 +1,10 @@
 //! The route of an index: `GET /NAME/INDEX`, with the selection in the query.
 
 use super::{TIMEOUT, TIMEOUT_MS_MAX, response, success};
-use crate::call::client::WITHIN_MAX;
-use crate::call::entity::{Index, Value};
-use crate::call::fields::whole;
-use crate::call::query::{FoundRows, PAGE_ENTRIES, PAGE_ENTRIES_MAX, Selection};
+use crate::call::api::client::WITHIN_MAX;
+use crate::call::api::entity::{Index, Value};
+use crate::call::api::query::{FoundRows, PAGE_ENTRIES, PAGE_ENTRIES_MAX, Selection};
+use crate::call::wire::fields::whole;
 use crate::error::EntityError;
 use crate::service::admin;
 use actix_web::{HttpRequest, HttpResponse};
@@ -42,7 +42,7 @@ impl TermField {
 #[derive(serde::Serialize)]
 struct WithUnindexed<'a, T> {
     #[serde(flatten)]
-    page: &'a crate::call::query::IndexPage<T>,
+    page: &'a crate::call::api::query::IndexPage<T>,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     unindexed: &'a [String],
 }

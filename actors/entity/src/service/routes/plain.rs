@@ -2,9 +2,9 @@
 //! method.
 
 use super::{MethodRoute, Registered, Routed, carry_out};
-use crate::call::caller::Caller;
-use crate::call::client::{Entities, Key, WITHIN_MAX};
-use crate::call::encoding::arguments_as_written;
+use crate::call::api::client::{Entities, Key, WITHIN_MAX};
+use crate::call::routing::caller::Caller;
+use crate::call::wire::encoding::arguments_as_written;
 use crate::store::rows::Address;
 use actix_web::http::{Method, StatusCode};
 use futures_util::future::LocalBoxFuture;

@@ -1,11 +1,11 @@
 //! One call or subscription of a socket: from its message to its answers.
 
 use super::message::Invocation;
-use crate::call::caller::Caller;
-use crate::call::client::{Key, Request, WITHIN_MAX};
-use crate::call::method::Allow;
-use crate::call::protocol::Content;
-use crate::call::subscription::Subscription;
+use crate::call::api::client::{Key, Request, WITHIN_MAX};
+use crate::call::api::method::Allow;
+use crate::call::routing::caller::Caller;
+use crate::call::subscriptions::subscription::Subscription;
+use crate::call::wire::protocol::Content;
 use crate::error::EntityError;
 use crate::service::catalog::{OpenEntity, audience};
 use crate::service::routes::{OpenMethod, refuse_unknown_arguments};

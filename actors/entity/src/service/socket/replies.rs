@@ -1,7 +1,7 @@
 //! Holds the reply of a write back until the socket's watches of that key have sent a value that includes the write.
 //! The next call of the key runs meanwhile, so one read can serve several writes.
 
-use crate::call::topic::Subscriber;
+use crate::call::routing::topic::Subscriber;
 use crate::store::rows::Address;
 use futures_util::future::join_all;
 use ringwork_http::front::Problem;

@@ -7,9 +7,9 @@
 use super::message::{Invocation, Message};
 use super::operation::{Prepared, Targets, forward, problem_of};
 use super::replies::{HeldReplies, Reply, until_watches_have};
-use crate::call::protocol;
-use crate::call::subscription::Subscription;
-use crate::call::topic::Subscriber;
+use crate::call::routing::topic::Subscriber;
+use crate::call::subscriptions::subscription::Subscription;
+use crate::call::wire::protocol;
 use crate::group::node_state::NodeState;
 use crate::service::catalog::OpenEntity;
 use crate::service::routes::OpenMethod;

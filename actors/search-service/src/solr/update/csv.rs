@@ -3,6 +3,7 @@
 use super::super::Parameters;
 use super::rows::{Cell, Dialect, Rows, after_lines, separator_of};
 use super::{Command, Sink};
+use ringwork_core::internal::reason::at_line;
 use ringwork_http::front::Problem;
 use ringwork_search::document::append;
 use ringwork_search::document::block::Nested;
@@ -46,8 +47,7 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
 
     let mut has_warned = false;
     while let Some((line, row)) = rows.next_row()? {
-        let (at, is_blank) =
-            (|why: String| format!("line {line}: {why}"), |cell: &Cell| cell.text().trim().is_empty());
+        let (at, is_blank) = (|why: String| at_line(line, why), |cell: &Cell| cell.text().trim().is_empty());
         if row.iter().all(is_blank) {
             continue;
         }

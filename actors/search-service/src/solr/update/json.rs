@@ -3,6 +3,7 @@
 
 use super::tree::Rules;
 use super::{Budget, Command, Sink, Tree, add, deletes};
+use ringwork_core::internal::reason::at_line;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
 use std::fmt;
@@ -15,7 +16,7 @@ pub(super) fn read(text: &str, rules: Rules<'_>, sink: Sink<'_>) -> Result<(), S
         json.deserialize_any(Top { rules, sink, is_added: false }).map_err(|error| {
             let place = format!(" at line {} column {}", error.line(), error.column());
             let kind = if error.is_data() { "" } else { "the body is not JSON: " };
-            format!("line {}: {kind}{}", error.line(), error.to_string().trim_end_matches(&place))
+            at_line(error.line(), format!("{kind}{}", error.to_string().trim_end_matches(&place)))
         })?;
     }
     Ok(())

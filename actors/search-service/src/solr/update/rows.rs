@@ -1,6 +1,7 @@
 //! Splits CSV into rows and cells, by Solr's rules. The `csv` crate cannot do that: it accepts any text, also with a
 //! quote that is never closed, and it knows escapes only within quotes.
 
+use ringwork_core::internal::reason::at_line;
 use ringwork_search::limits::VALUES_MAX;
 use std::io::BufRead;
 
@@ -107,7 +108,7 @@ pub(crate) struct Malformed {
 
 impl From<Malformed> for String {
     fn from(Malformed { line, why }: Malformed) -> Self {
-        format!("line {line}: {why}")
+        at_line(line, why)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads Solr's XML: the commands `add`, `delete`, `commit` and `optimize`, alone or within `<update>`.
 
 use super::{Budget, CHILDREN, Command, Sink, Tree, add, deletes};
+use ringwork_core::internal::reason::at_line;
 use roxmltree::{Document, Node, ParsingOptions};
 use serde_json::Value as Json;
 
@@ -20,9 +21,8 @@ fn elements<'a, 'input>(node: Node<'a, 'input>) -> impl Iterator<Item = Node<'a,
 pub(super) fn read(text: &str, unique_key: &str, sink: Sink<'_>) -> Result<(), String> {
     let options = ParsingOptions { allow_dtd: false, nodes_limit: NODES_MAX, ..ParsingOptions::default() };
     let xml = Document::parse_with_options(text.trim_start(), options);
-    let xml = xml.map_err(|error| format!("line {}: the body is not XML: {error}", error.pos().row))?;
-    let at =
-        |node: Node<'_, '_>, why: String| format!("line {}: {why}", xml.text_pos_at(node.range().start).row);
+    let xml = xml.map_err(|error| at_line(error.pos().row, format!("the body is not XML: {error}")))?;
+    let at = |node: Node<'_, '_>, why: String| at_line(xml.text_pos_at(node.range().start).row, why);
 
     let root = xml.root_element();
     for command in if root.has_tag_name("update") { elements(root).collect() } else { vec![root] } {

@@ -11,10 +11,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::replication::directory::Endpoint;
 use ringwork_net::certificates::for_client_that_trusts;
 use ringwork_replication::{
-    Limit, LinkHost, LinkKind, Obstacle, Post, Render, Replacement, Successor, shown_url,
+    Limit, LinkHost, LinkKind, Obstacle, Post, PostFailure, Render, Replacement, Successor, TypedPost,
+    shown_url,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -33,9 +35,6 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 /// Enough for a list of all definitions.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// How errors begin. [`obstacle_in`] reads them.
-const ANSWERS: &str = "it answers ";
-const HANGS_UP: &str = "no answer in HTTP";
 const WRONG_TOKEN: &str =
     "the token in --token-file is wrong, withdrawn or expired; put a new one into that file";
 
@@ -273,6 +272,14 @@ impl Http {
 
 impl LinkHost for Http {
     fn connect(&self, endpoint: &Endpoint, url: &str, kind: LinkKind) -> Result<Post, String> {
+        let post = self.connect_typed(endpoint, url, kind)?;
+        Ok(Box::new(move |body| {
+            let answer = post(body);
+            Box::pin(async { answer.await.map_err(|failure| failure.why) })
+        }))
+    }
+
+    fn connect_typed(&self, endpoint: &Endpoint, url: &str, kind: LinkKind) -> Result<TypedPost, String> {
         let Address { server, is_https, path } = Address::parse(url, kind)?;
         let token = endpoint.token_file.as_deref().map(read_token).transpose()?;
         let ipv6 = server.host.parse::<Ipv6Addr>().ok().filter(|_| is_https);
@@ -373,22 +380,19 @@ impl LinkHost for Http {
         let fields = (portable(module)?.deletion)(&[Bytes::copy_from_slice(item)]).ok()??;
         (fields != json!({})).then(|| fields.to_string())
     }
-
-    fn obstacle_in(&self, error: &str) -> Obstacle {
-        obstacle_in(error)
-    }
 }
 
-fn obstacle_in(error: &str) -> Obstacle {
-    // A proxy may hang up on a body that is too large, before its answer can be read.
-    if error.starts_with(HANGS_UP) {
-        return Obstacle::Broken;
-    }
-    match error.strip_prefix(ANSWERS).and_then(|rest| rest.get(..3)?.parse::<u16>().ok()) {
-        Some(413) => Obstacle::TooLarge,
-        Some(408 | 504) => Obstacle::TooSlow,
-        Some(400 | 406 | 409 | 412 | 415 | 417 | 422 | 424 | 451) => Obstacle::Refused,
-        Some(500) => Obstacle::Broken,
+fn failure(why: impl Into<String>, obstacle: Obstacle) -> PostFailure {
+    PostFailure { why: why.into(), obstacle: Some(obstacle) }
+}
+
+/// What the status of a refusal says about the body of its request.
+fn obstacle_of(status: u16) -> Obstacle {
+    match status {
+        413 => Obstacle::TooLarge,
+        408 | 504 => Obstacle::TooSlow,
+        400 | 406 | 409 | 412 | 415 | 417 | 422 | 424 | 451 => Obstacle::Refused,
+        500 => Obstacle::Broken,
         _ => Obstacle::Other,
     }
 }
@@ -405,43 +409,48 @@ async fn answer_to(
     request: awc::SendClientRequest,
     kind: LinkKind,
     has_token: bool,
-) -> Result<Bytes, String> {
-    let mut response = request.await.map_err(|error| no_answer(&error))?;
+) -> Result<Bytes, PostFailure> {
+    let mut response = request.await.map_err(|error| {
+        // A proxy may hang up on a body that is too large, before its answer can be read.
+        let was_connected = !matches!(error, SendRequestError::Connect(_));
+        failure(no_answer(&error), if was_connected { Obstacle::Broken } else { Obstacle::Other })
+    })?;
     let status = response.status();
     let body = response.body().limit(ANSWER_BYTES_MAX).await;
     if status.is_success() {
         // The status alone confirms the lines of a stream.
         let body = if kind == LinkKind::Stream { Ok(Bytes::new()) } else { body };
-        return body.map_err(|error| format!("the answer broke off: {error}"));
+        return body.map_err(|error| failure(format!("the answer broke off: {error}"), Obstacle::Other));
     }
 
-    let detail =
-        reason_in(&body.unwrap_or_default()).map(|reason| format!(" ({reason})")).unwrap_or_default();
-    if kind == LinkKind::Cluster && status == 403 && detail.contains("admin.change") {
-        // Earlier releases ask for that permission at routes that they do not know.
-        return Err("it runs a release without replication; upgrade it".to_owned());
+    let body = body.unwrap_or_default();
+    let detail = reason_in(&body).map(|reason| format!(" ({reason})")).unwrap_or_default();
+    if kind == LinkKind::Cluster && status == 403 && Reason::NeedsAdminChange.is_quoted_in(&detail) {
+        return Err(failure("it runs a release without replication; upgrade it", Obstacle::Other));
     }
 
+    let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let code = problem["code"].as_str().unwrap_or_default();
     let advice = match status.as_u16() {
         // A node always accepts a valid token, also after many failed logins.
-        429 if has_token && detail.contains("failed logins") => return Err(WRONG_TOKEN.to_owned()),
-        401 if has_token && kind == LinkKind::Cluster && detail.contains("is wrong") => {
-            return Err(WRONG_TOKEN.to_owned());
+        429 if has_token && code == "too-many-logins" => return Err(failure(WRONG_TOKEN, Obstacle::Other)),
+        401 if has_token && kind == LinkKind::Cluster && code == "wrong-login" => {
+            return Err(failure(WRONG_TOKEN, Obstacle::Other));
         }
         401 if has_token => "; check the token in --token-file",
         401 => "; it needs a token in --token-file",
         413 => "; raise the limit for bodies there, or at the proxy before it",
-        404 | 405 | 501 if kind == LinkKind::Cluster && !detail.contains("operators_address") => {
+        404 | 405 | 501 if kind == LinkKind::Cluster && !Reason::OperatorsAddress.is_quoted_in(&detail) => {
             "; is it a ringwork node of a release with replication?"
         }
         _ => "",
     };
-    Err(format!("{ANSWERS}{status}{detail}{advice}"))
+    Err(failure(format!("it answers {status}{detail}{advice}"), obstacle_of(status.as_u16())))
 }
 
 fn no_answer(error: &SendRequestError) -> String {
     let SendRequestError::Connect(error) = error else {
-        return format!("{HANGS_UP} ({error}); check the network, and that this is the HTTP port");
+        return format!("no answer in HTTP ({error}); check the network, and that this is the HTTP port");
     };
     match error {
         ConnectError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
@@ -492,7 +501,7 @@ mod tests {
         let reasons = [&br#"{"detail": "no"}"#[..], b"bad\r\n line", b"<html>413</html>", b""].map(reason_in);
         assert_eq!(reasons, [Some("no".into()), Some("bad line".into()), None, None]);
 
-        let obstacles = [413, 422, 503].map(|status| obstacle_in(&format!("{ANSWERS}{status} Words")));
+        let obstacles = [413, 422, 503].map(obstacle_of);
         assert_eq!(obstacles, [Obstacle::TooLarge, Obstacle::Refused, Obstacle::Other]);
     }
 

@@ -159,9 +159,9 @@ fn a_location_of_one_of_the_two_asks_for_no_placement_and_anothers_does() {
     let replaced = state.target().owners().iter().map(|owner| if *owner == id(1) { id(3) } else { *owner });
     assert_eq!(state.plan().unwrap().claim.owners, replaced.collect::<Vec<_>>());
     let map = BTreeMap::from([(id(1), id(3))]);
-    assert!(!state.is_placement_staged(&map));
+    assert!(!super::plan::is_placement_staged(&state, &map));
     state.stage_location(id(2), Some("r2".to_owned()), id(0)).unwrap();
-    assert!(state.is_placement_staged(&map));
+    assert!(super::plan::is_placement_staged(&state, &map));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::report::Report;
 use super::{Keys, Kinds, failed};
-use crate::call::existing::{ABSENT, unmarked};
-use crate::call::method::Method;
+use crate::call::api::method::Method;
+use crate::call::wire::existing::{ABSENT, unmarked};
 use crate::error::panic_text;
 use crate::store::disk::parse;
 use crate::store::jobs::{Queued, StoredJob};

@@ -3,18 +3,18 @@
 use super::Kinds;
 use super::jobs::{check_action, guarded};
 use super::report::Report;
-use crate::call::collection::scope::Access;
-use crate::call::context::NOT_SHARED;
-use crate::call::context::SharedValues;
-use crate::call::flow::execution::{Execution, Turn};
-use crate::call::flow::host::{Attempt, Host, KeyState, Outbound};
-use crate::call::flow::journal::{Entry, Journal};
+use crate::call::api::collection::scope::Access;
+use crate::call::api::context::SharedValues;
+use crate::call::api::flow::execution::{Execution, Turn};
+use crate::call::api::flow::host::{Attempt, Host, KeyState, Outbound};
+use crate::call::api::flow::journal::{Entry, Journal};
 use crate::error::EntityError;
 use crate::store::rows::Address;
 use crate::store::runs::{AwaitKind, Record, Run, workflow_of};
 use crate::store::view::View;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use ringwork_core::internal::reason::Reason;
 use ringwork_core::internal::value::with_ignored_fields;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
@@ -148,7 +148,7 @@ impl<'a> Replayer<'a> {
 
         match replayed {
             // The nodes may have it, from their settings or from a `NodeBuilder`.
-            Err(why) if why.contains(NOT_SHARED) => {
+            Err(why) if Reason::NotShared.is_quoted_in(&why) => {
                 let failures = self.shared.failures.borrow();
                 let cause = failures.first().unwrap_or(&why);
                 return report.warn(

@@ -1,0 +1,409 @@
+//! `backup --follow`: adds a segment each second, takes full backups beside that, verifies them, and removes what is
+//! too old.
+
+mod job;
+pub(super) mod orders;
+mod watch;
+
+use super::archive::clock::{ArchiveClock, Stamp, TOLERANCE_MS};
+use super::archive::{Archive, Base, Head};
+use super::files::{Directory, Manifest, random_name, sha256};
+use super::nodes::contents;
+use super::nodes::{Nodes, client_of, post_once};
+use super::snapshots::SnapshotModule;
+use super::storage::Place;
+use super::taking::take;
+use super::times::time;
+use super::{BackupArguments, JSON, RETRIED_FOR, announce, warn};
+use job::Job;
+use ringwork_cluster::backup::rows;
+use ringwork_core::internal::backoff::Backoff;
+use ringwork_platform::time::{Clock, Moment};
+use ringwork_server::command::client::{CliError, NodeClient};
+use ringwork_server::operate::backup::protocol::{ArchiveCursor, ArchiveOrder, StepTime, decode, encode};
+use ringwork_server::operate::backup::routes::Contents;
+use std::io::Write;
+use std::time::Duration;
+use watch::Watch;
+
+/// The pause after a failed full backup doubles each time.
+const BASE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), BASE_BACKOFF_MAX);
+const BASE_BACKOFF_MAX: Duration = Duration::from_secs(1800);
+
+/// A full backup that is under way. It began before this segment of this span.
+struct Taking {
+    span: u64,
+    segment: u64,
+    job: Job<Manifest>,
+}
+
+struct Following<'a> {
+    arguments: &'a BackupArguments,
+    nodes: Nodes,
+    route: String,
+    directory: Directory,
+    archive: Archive,
+    watch: Watch,
+
+    own_clock: Clock,
+    started_at: Moment,
+    archive_clock: ArchiveClock,
+    do_clocks_differ: bool,
+    /// The time of the last segment that this service has written.
+    segments_until: Stamp,
+
+    taking: Option<Taking>,
+    /// No full backup begins before the service has run for so long.
+    paused_until: Duration,
+    base_backoff: Backoff,
+    /// An operator's request has been taken, but its file could not be removed.
+    has_stale_request: bool,
+}
+
+/// The module that an archive can follow, and its route.
+fn module_of(cluster: &Contents) -> Result<(String, String), CliError> {
+    let found = cluster
+        .services
+        .iter()
+        .find_map(|it| Some((it.clone(), format!("/admin/backup/{}/archive", SnapshotModule::of(it)?.name))));
+    found.ok_or_else(|| {
+        CliError::Failed(
+            "only entities can be followed, and the cluster has none; other modules have 'replication'"
+                .to_owned(),
+        )
+    })
+}
+
+/// The time of the call. This machine's clock overrules that of the asked node only if another node agrees with it.
+async fn agreed_time_ms(nodes: &Nodes, own_clock: &Clock, node_ms: Option<u64>) -> u64 {
+    let own_ms = own_clock.wall_ms();
+    let Some(node_ms) = node_ms.filter(|node_ms| node_ms.abs_diff(own_ms) > TOLERANCE_MS) else {
+        return own_ms;
+    };
+
+    let time_of = async |client: NodeClient| {
+        tokio::time::timeout(Duration::from_millis(TOLERANCE_MS), contents(&client)).await.ok()?.ok()?.now_ms
+    };
+    let times = futures_util::future::join_all(nodes.all().into_iter().map(&time_of)).await;
+    if times.into_iter().flatten().any(|other_ms| other_ms.abs_diff(own_ms) <= TOLERANCE_MS) {
+        own_ms
+    } else {
+        node_ms
+    }
+}
+
+pub(super) async fn follow(
+    root: &Place,
+    arguments: &BackupArguments,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let nodes = Nodes::new(&arguments.node.node, true)?;
+    let cluster = nodes.insist(contents).await?;
+    let (module, route) = module_of(&cluster)?;
+
+    let own_clock = Clock::system();
+    let started_at = own_clock.moment();
+    let now_ms = agreed_time_ms(&nodes, &own_clock, cluster.now_ms).await;
+
+    let _lock = Archive::folder(root).lock()?;
+    let directory = Directory::open(root)?;
+    let is_empty = directory.numbers()?.is_empty();
+    match Archive::open(root)? {
+        Some(mut archive) if archive.head.cluster == cluster.cluster => {
+            orders::require_no_writer(root, &mut archive).await?
+        }
+        None if is_empty => {}
+        _ => {
+            return Err(CliError::Failed(format!(
+                "{root} has other backups, or is of another cluster; take a new directory"
+            )));
+        }
+    }
+
+    let id = sha256(random_name().as_bytes());
+    let first_head =
+        Head { id, cluster: cluster.cluster, module, begun_ms: now_ms, asked_ms: now_ms, ..Head::default() };
+    let mut archive = Archive::take_over(root, first_head)?;
+    archive.head.interval_ms = Some(arguments.interval.as_millis() as u64);
+    archive.head.sources = nodes.addresses();
+
+    let mut following = Following {
+        arguments,
+        nodes,
+        route,
+        directory,
+        watch: Watch::new(root, &archive.head, arguments.verify_every),
+        own_clock,
+        started_at,
+        archive_clock: ArchiveClock::starting_at(now_ms),
+        do_clocks_differ: false,
+
+        segments_until: Stamp::default(),
+        archive,
+        taking: None,
+        paused_until: Duration::ZERO,
+        base_backoff: BASE_BACKOFF,
+        has_stale_request: false,
+    };
+    following.resume(now_ms).await?;
+
+    loop {
+        let next = tokio::time::sleep(arguments.interval);
+        following.round(output).await?;
+        next.await;
+    }
+}
+
+impl Following<'_> {
+    fn uptime(&self) -> Duration {
+        self.own_clock.moment().saturating_sub(self.started_at)
+    }
+
+    /// The pieces of an interrupted backup go first, because they may be what has filled the disk.
+    async fn resume(&mut self, now_ms: u64) -> Result<(), CliError> {
+        self.remove_unused();
+        self.remove_old(self.arguments.keep)?;
+
+        match self.save().await {
+            // The archive's time stands still while the disk is full, so nothing would ever expire.
+            Err(_) if !self.directory.place.is_in_bucket() => {
+                let downtime_ms =
+                    now_ms.min(self.own_clock.wall_ms()).saturating_sub(self.archive.head.asked_ms);
+                self.remove_old(self.arguments.keep.saturating_sub(Duration::from_millis(downtime_ms)))?;
+                self.save().await?;
+            }
+            saved => saved?,
+        }
+
+        if let Err(error) = self.archive.remove_moved_heads() {
+            warn(&format!("old files cannot be removed: {error}"));
+        }
+        Ok(())
+    }
+
+    async fn round(&mut self, output: &mut dyn Write) -> Result<(), CliError> {
+        let now = self.uptime();
+        self.watch.poll(&mut self.archive, now)?;
+
+        // A base counts from the first cut that was asked for after its end.
+        let result = self.taking.as_mut().and_then(|taking| taking.job.take_result());
+        let taken = match self.taking.take_if(|_| result.is_some()).zip(result) {
+            Some((taken, result)) => {
+                result.map(|manifest| (taken, manifest)).map_err(|error| self.give_up_base(&error)).ok()
+            }
+            None => None,
+        };
+        while !self.step().await? {}
+
+        if let Some((taken, manifest)) =
+            taken.filter(|(taken, _)| taken.span == self.archive.head.span.number)
+        {
+            self.add_base(&manifest, taken.segment)?;
+            announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await?;
+        }
+        if self.taking.is_none() {
+            self.remove_old(self.arguments.keep)?;
+            self.begin_base()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the cut is complete.
+    async fn step(&mut self) -> Result<bool, CliError> {
+        let head = &self.archive.head;
+        let until_ms = head.restorable_until_ms().min(self.watch.readable_until_ms());
+        let order = encode(&ArchiveOrder {
+            archive: head.id.clone(),
+            cluster: head.cluster.clone(),
+            until_ms,
+            cursor: head.cursor.clone(),
+        });
+
+        let uptime_ms = || self.uptime().as_millis() as u64;
+        let ask = async |client: &NodeClient| {
+            Ok((uptime_ms(), post_once(client, &self.route, JSON, order.clone()).await?))
+        };
+        let (sent_ms, mut changes) = match self.nodes.insist(ask).await {
+            Err(CliError::Refused { code: Some(code), .. }) if code == "archive-gap" => {
+                return self.add_gap().await.map(|()| false);
+            }
+            answer => answer?,
+        };
+        let request = sent_ms..uptime_ms();
+
+        let (node_time, cursor) = rows::take(&mut changes).unwrap_or_default();
+        let cursor: ArchiveCursor = decode(&cursor)?;
+        let node_time = (!node_time.is_empty()).then(|| decode(&node_time)).transpose()?;
+        let is_complete = cursor.goal.is_none();
+        let has_news = cursor.complete_cut != head.span.reach.cut || !changes.is_empty();
+
+        self.compare_clocks(node_time, request.end - request.start);
+        // The first cut shows the clocks of the other nodes, if the asked one is behind them.
+        let own_ms = self.own_clock.wall_ms();
+        let is_first_cut = self.segments_until == Stamp::default()
+            && cursor.complete_cut != self.archive.head.span.reach.cut;
+        if is_first_cut && cursor.complete_cut.abs_diff(own_ms) <= TOLERANCE_MS {
+            self.archive_clock = ArchiveClock::starting_at(own_ms.saturating_sub(request.end));
+        }
+        let reading = self.archive_clock.read(request, node_time, own_ms);
+        let jump = self.archive.head.advance(cursor, &reading);
+        if let Some(jump) = jump {
+            warn(&format!(
+                "the cluster's time has jumped from {} to {}",
+                time(jump.from_ms),
+                time(jump.to.ms)
+            ));
+        }
+
+        // If a copy lacks the last segments, only the times in the others tell which seconds it has.
+        let first_second = |base: &Base| Stamp { ms: base.from_ms.next_multiple_of(1000), ..base.from() };
+        let is_unproven =
+            self.archive.head.span.bases.last().is_some_and(|base| self.segments_until < first_second(base));
+        if has_news || is_unproven || jump.is_some() {
+            self.with_room(|archive| archive.append(&changes)).await?;
+            self.segments_until = self.archive.head.span.reach.until();
+        }
+        self.save().await.map(|()| is_complete)
+    }
+
+    async fn add_gap(&mut self) -> Result<(), CliError> {
+        warn(&format!(
+            "the archive has a gap after {}: the logs were too long, or a group was recovered or put back. \
+             It goes on with a full backup, and standbys have to begin anew",
+            time(self.archive.head.restorable_until_ms())
+        ));
+        self.archive.head.add_gap();
+
+        tokio::time::sleep(self.arguments.interval).await;
+        self.save().await
+    }
+
+    fn compare_clocks(&mut self, node: Option<StepTime>, request_ms: u64) {
+        let own_ms = self.own_clock.wall_ms();
+        let node_ms = node.map_or(own_ms, |node| node.ended_ms);
+
+        let differ = own_ms.abs_diff(node_ms) > TOLERANCE_MS + request_ms;
+        if !std::mem::replace(&mut self.do_clocks_differ, differ) && differ {
+            warn(&format!(
+                "a clock is wrong: this machine has {}, and {} has {}",
+                time(own_ms),
+                self.nodes.current().url(),
+                time(node_ms)
+            ));
+        }
+    }
+
+    async fn save(&mut self) -> Result<(), CliError> {
+        let control = self.with_room(Archive::save).await?;
+        self.has_stale_request &= control.is_full_requested();
+        if control.is_full_requested() && !self.has_stale_request {
+            self.archive.head.wanted_backup = self.archive.head.last_backup + 1;
+            self.paused_until = Duration::ZERO;
+
+            self.with_room(Archive::save).await?;
+            if let Err(error) = control.remove_request() {
+                warn(&format!(
+                    "further requests for a full backup are not seen until this one is removed: {error}"
+                ));
+                self.has_stale_request = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// The changes matter more than a full backup, so one that has filled the disk is given up.
+    async fn with_room<T>(
+        &mut self,
+        write: impl Fn(&mut Archive) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let error = match write(&mut self.archive) {
+            Err(error) if !self.directory.place.is_in_bucket() => error,
+            result => return result,
+        };
+
+        // Its next write fails, too.
+        let Some(taking) = self.taking.take() else { return Err(error) };
+        if tokio::time::timeout(RETRIED_FOR, taking.job.ended()).await.is_err() {
+            return Err(error);
+        }
+        self.directory.of(self.archive.head.last_backup).remove_folder()?;
+        self.give_up_base(&error);
+        write(&mut self.archive)
+    }
+
+    fn begin_base(&mut self) -> Result<(), CliError> {
+        let head = &self.archive.head;
+        let every = self.arguments.full_every.min(self.arguments.keep);
+        let is_enough = |base: &Base| {
+            base.is_intact() && base.backup >= head.wanted_backup && head.time_since(base.from()) < every
+        };
+        if self.uptime() < self.paused_until || head.span.bases.last().is_some_and(is_enough) {
+            return Ok(());
+        }
+
+        // A storage that damages each backup must not be filled with them.
+        if head.span.bases.last().is_some_and(|base| !base.is_intact()) {
+            warn("taking a full backup, so that the archive can be restored again");
+            self.back_off();
+        }
+
+        let number = self.directory.numbers()?.into_iter().fold(self.archive.head.last_backup, u32::max) + 1;
+        self.archive.head.last_backup = number;
+        self.archive.save()?;
+
+        let url = self.nodes.current().url().to_owned();
+        let root = self.directory.place.clone();
+        let arguments = self.arguments.clone();
+        let job = Job::start("full-backup", move || {
+            actix_rt::System::new()
+                .block_on(async { take(&client_of(&url)?, &root, &arguments, Some(number)).await })
+        })?;
+
+        let span = &self.archive.head.span;
+        self.taking = Some(Taking { span: span.number, segment: span.next_segment, job });
+        Ok(())
+    }
+
+    fn back_off(&mut self) {
+        if self.uptime() > self.paused_until + BASE_BACKOFF_MAX {
+            self.base_backoff = BASE_BACKOFF;
+        }
+        self.paused_until = self.uptime() + self.base_backoff.next_pause();
+    }
+
+    fn give_up_base(&mut self, error: &CliError) {
+        warn(&format!("a full backup has failed, and is tried again: {error}"));
+        self.back_off();
+        self.remove_unused();
+    }
+
+    fn add_base(&mut self, manifest: &Manifest, segment: u64) -> Result<(), CliError> {
+        if self.archive.head.span.bases.last().is_none_or(Base::is_intact) {
+            self.base_backoff = BASE_BACKOFF;
+        }
+        self.archive.head.add_base(manifest.number, manifest.sha256(), segment);
+        self.archive.save_with_copy()?;
+
+        self.watch.read_soon();
+        self.remove_unused();
+        Ok(())
+    }
+
+    /// A file that cannot be removed only costs space, so the archive goes on.
+    fn remove_unused(&self) {
+        if let Err(error) = self.archive.remove_unused(&self.directory) {
+            warn(&format!("old files cannot be removed: {error}"));
+        }
+    }
+
+    fn remove_old(&mut self, keep: Duration) -> Result<(), CliError> {
+        if !self.archive.head.expire(keep) {
+            return Ok(());
+        }
+
+        // On a full disk, the head can only be written afterwards.
+        let saved = self.archive.save_with_copy();
+        self.remove_unused();
+        saved.or_else(|_| self.archive.save_with_copy()).map(drop)
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads a range of rows from all groups: one request for each node that leads any, and a merge of the answers.
+
+use crate::call::routing::caller::Caller;
+use crate::call::wire::protocol::{Fault, Request, Scan, Scanned};
+use crate::call::wire::requests::ReadMembers;
+use crate::error::EntityError;
+use crate::store::disk::GroupId;
+use crate::store::indexes::UNINDEXED_MAX;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use ringwork_core::wire::blob::Blob;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUESTS_AT_A_TIME: usize = 64;
+/// After this time without an answer, the groups of a node look for other leaders. It doubles with each such timeout.
+const FIRST_PATIENCE: Duration = Duration::from_millis(500);
+/// The index of a new or small group is built within this time, so a query waits for it.
+const BUILD_AWAITED_FOR: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// Keys spread evenly, so a node seldom has more of the first rows than this.
+fn likely_share(most: usize, groups: usize, of_all: usize) -> usize {
+    let even = (most * groups).div_ceil(of_all);
+    (even + 2 * even.isqrt() + 2).min(most)
+}
+
+/// The result of a scan.
+pub(crate) struct Covered {
+    pub(crate) rows: Vec<Blob>,
+    /// The keys whose terms could not be computed.
+    pub(crate) unindexed: BTreeSet<String>,
+}
+
+/// It sees all calls that have ended before it.
+pub(crate) async fn scan(
+    caller: &Arc<Caller>,
+    scan: &Scan,
+    within: Duration,
+) -> Result<Covered, EntityError> {
+    let (layout, within) = caller.layout_within(within).await?;
+    let (deadline, of_all) = (caller.node.clock.moment() + within, layout.count);
+    let (covered, cuts) =
+        gather(caller, scan, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
+    if !cuts.iter().any(|cut| covered.rows.contains(cut)) {
+        return Ok(covered);
+    }
+
+    let left = deadline.saturating_sub(caller.node.clock.moment());
+    Ok(gather(caller, scan, left, &|_| scan.most).await?.0)
+}
+
+/// Asks a node with so many groups for its `share`. Returns the first rows, and those behind which some may be missing.
+async fn gather(
+    caller: &Arc<Caller>,
+    scan: &Scan,
+    within: Duration,
+    share: &(dyn Fn(usize) -> usize + Sync),
+) -> Result<(Covered, Vec<Blob>), EntityError> {
+    let begun = caller.node.clock.moment();
+    let elapsed = || caller.node.clock.moment().saturating_sub(begun);
+    let (mut open, mut rows, mut patience) =
+        (BTreeSet::from_iter(caller.layout().await?.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
+    let mut cuts = Vec::new();
+    let mut unindexed = BTreeSet::new();
+
+    loop {
+        caller.require_upgrade("queries")?;
+        let mut by_route = BTreeMap::<_, Vec<GroupId>>::new();
+        for (route, group) in open.iter().filter_map(|group| Some((caller.known_route(*group)?, *group))) {
+            by_route.entry(route).or_default().push(group);
+        }
+
+        let time = patience.min(within.saturating_sub(elapsed()));
+        let requests = Vec::from_iter(by_route.into_iter().map(|((leader, to), groups)| {
+            let most = share(groups.len());
+            let request = Request::Scan { leader, groups, within: time, scan: Scan { most, ..scan.clone() } };
+            caller.encoded_answer(to, request, time).map(move |answer| Ok((Scanned::decode(&answer?)?, most)))
+        }));
+        let (mut answers, mut unbuilt) = (stream::iter(requests).buffer_unordered(REQUESTS_AT_A_TIME), None);
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok((scanned, most)) => {
+                    scanned.groups.iter().for_each(|group| _ = open.remove(group));
+                    cuts.extend(scanned.rows.get(most - 1).filter(|_| most < scan.most).cloned());
+                    rows.extend(scanned.rows);
+                    rows.sort_by(|one, other| if scan.is_reversed { other.cmp(one) } else { one.cmp(other) });
+                    rows.truncate(scan.most);
+                    unbuilt = unbuilt.or(scanned.unbuilt);
+                    unindexed.extend(scanned.unindexed);
+                }
+                Err(Fault::Error(error)) => return Err(error),
+                Err(Fault::NoAnswer) => patience = 2 * time,
+                Err(_) => {}
+            }
+        }
+
+        if unindexed.len() > UNINDEXED_MAX {
+            return Err(EntityError::Refused(format!(
+                "the terms of more than {UNINDEXED_MAX} keys of {} cannot be computed; 'doctor' says why",
+                scan.entity
+            )));
+        }
+        let Some(group) = open.first() else { return Ok((Covered { rows, unindexed }, cuts)) };
+        let left = within.saturating_sub(elapsed() + RETRY_PAUSE);
+        if left.is_zero() || unbuilt.is_some() && elapsed() >= BUILD_AWAITED_FOR {
+            let late = || format!("group {group} has no leader that answers in time");
+            return Err(EntityError::Refused(unbuilt.unwrap_or_else(late)));
+        }
+
+        // Any read finds the present leader of a group, or says why it has none.
+        let reads = Vec::from_iter(open.iter().map(|group| caller.ask_within(*group, ReadMembers {}, left)));
+        stream::iter(reads).buffer_unordered(REQUESTS_AT_A_TIME).try_collect::<Vec<_>>().await?;
+        tokio::time::sleep(if unbuilt.is_some() { 10 * RETRY_PAUSE } else { RETRY_PAUSE }).await;
+    }
+}
