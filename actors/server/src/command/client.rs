@@ -436,8 +436,8 @@ impl NodeClient {
     ) -> Result<Answer, CliError> {
         let reading = method == Method::GET || method == Method::HEAD;
         let exchange = async {
-            let mut response = self.send(method, path, headers, body).await?;
-            self.read_answer(&mut response, reading).await
+            let mut response = self.send(method.clone(), path, headers, body).await?;
+            self.read_answer(&mut response, &method).await
         };
         let exchange = Progress::during(|| format!("waiting for {}", self.base), exchange);
         tokio::time::timeout(self.answer_timeout, exchange).await.unwrap_or_else(|_| {
@@ -459,7 +459,7 @@ impl NodeClient {
                 return Ok(None);
             }
             if !response.status().is_success() {
-                return Err(self.refusal(&self.read_answer(&mut response, true).await?));
+                return Err(self.refusal(&self.read_answer(&mut response, &Method::GET).await?));
             }
             Ok(Some(NodeStream(response.boxed_local())))
         };
@@ -502,13 +502,16 @@ impl NodeClient {
     async fn read_answer<S>(
         &self,
         response: &mut awc::ClientResponse<S>,
-        reading: bool,
+        method: &Method,
     ) -> Result<Answer, CliError>
     where
         S: futures_util::Stream<Item = Result<Bytes, PayloadError>> + Unpin,
     {
         let headers = response.headers().clone();
         let status = response.status().as_u16();
+        let reading = method == Method::GET || method == Method::HEAD;
+        let has_body = method != Method::HEAD && !matches!(status, 204 | 304);
+
         let mut body = BytesMut::new();
         while let Some(chunk) = response.next().await {
             let chunk = chunk.map_err(|error| self.lost(&error.to_string(), reading))?;
@@ -520,6 +523,10 @@ impl NodeClient {
                 )));
             }
             body.extend_from_slice(&chunk);
+        }
+
+        if has_body {
+            super::whole_body::check(&headers, &body).map_err(|why| self.lost(&why, reading))?;
         }
         Ok(Answer { status, body: body.freeze(), headers, reading })
     }

@@ -181,6 +181,19 @@ async fn hostile_responses_give_a_short_error() {
 }
 
 #[actix_rt::test]
+async fn an_answer_that_breaks_off_is_an_error() {
+    for rest in [
+        "content-length: 10\r\n\r\nhalf",
+        "x-ringwork-length: 10\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n",
+        "x-ringwork-length: 10\r\nconnection: close\r\n\r\nhalf",
+    ] {
+        let client = canned(Some(format!("HTTP/1.1 200 OK\r\n{rest}").into_bytes())).await;
+        let error = client.request_with(Method::POST, "/page", &[], None).await.map(drop).unwrap_err();
+        assert!(matches!(&error, CliError::Failed(why) if why.contains("after 4 of 10 bytes")), "{error}");
+    }
+}
+
+#[actix_rt::test]
 async fn an_answer_larger_than_the_limit_is_given_up() {
     let body = vec![b' '; ANSWER_BYTES_MAX + 1];
     let mut answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len()).into_bytes();

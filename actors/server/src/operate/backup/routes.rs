@@ -3,6 +3,7 @@
 use super::origins::{self, Origin};
 use super::{ACCOUNTS, NOT_BACKED_UP};
 use super::{history, last, links};
+use crate::command::whole_body::binary_answer;
 use actix_web::http::StatusCode;
 use actix_web::web::Payload;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
@@ -263,7 +264,7 @@ async fn read(
     );
     body.extend_from_slice(&page.rows);
     let body = state.answers.hold(body).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
-    Ok(HttpResponse::Ok().content_type(BINARY).body(body))
+    Ok(binary_answer(body))
 }
 
 async fn restore_items(

@@ -3,6 +3,7 @@
 use crate::command::access::expecting_from;
 use crate::command::client::{NodeUrl, explanation, is_not_tls};
 use crate::command::outgoing::install_crypto_provider;
+use crate::command::whole_body;
 use crate::operate::backup::{OF_THE_CLUSTER, Portable};
 use crate::settings::Settings;
 use awc::error::{ConnectError, SendRequestError};
@@ -416,7 +417,8 @@ async fn answer_to(
         failure(no_answer(&error), if was_connected { Obstacle::Broken } else { Obstacle::Other })
     })?;
     let status = response.status();
-    let body = response.body().limit(ANSWER_BYTES_MAX).await;
+    let body = response.body().limit(ANSWER_BYTES_MAX).await.map_err(|error| error.to_string());
+    let body = body.and_then(|body| whole_body::check(response.headers(), &body).map(|()| body));
     if status.is_success() {
         // The status alone confirms the lines of a stream.
         let body = if kind == LinkKind::Stream { Ok(Bytes::new()) } else { body };
