@@ -502,7 +502,7 @@ fn a_restored_removal_ends_only_the_changes_before_it() {
             source.set(0, id, 700).await;
         }
         target.set(0, 1, 10).await;
-        sleep(LONG).await;
+        sleep(2 * LONG).await;
         source.tick(source.replicas()[0], Numbers::clear).await;
         eventually("the entries are removed", async || shown(&source).await.is_empty()).await;
         sleep(LONG).await;

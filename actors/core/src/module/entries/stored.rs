@@ -1,6 +1,7 @@
 //! The items of an actor module: its entries and its jobs.
 
 use super::EntryModule;
+use super::protocol::DATED_BACK_MS_MAX;
 use crate::module::call_id::CallId;
 use crate::module::item::prefixed;
 use crate::module::item::record::ENDED_KEPT;
@@ -233,7 +234,9 @@ impl<M: EntryModule> Item for Stored<M> {
         let removal = saved.replaced;
 
         // Between replicas a removal wins over changes that have not seen it. That of a backup ends only older ones.
-        let is_undone = current.replaced < removal && removal < current.changed?;
+        // A change may have been dated back, so in doubt it stays.
+        let latest_ms = current.changed?.time().milliseconds().saturating_add(2 * DATED_BACK_MS_MAX);
+        let is_undone = current.replaced < removal && removal.time().milliseconds() <= latest_ms;
         is_undone.then(|| Self::of_entry(Entry { replaced: removal, ..current.clone() }))
     }
 

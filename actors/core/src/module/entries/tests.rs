@@ -201,3 +201,17 @@ fn an_earlier_release_refuses_a_call_with_an_expected_digest() {
     assert!(!Versions::<Plain<false>>::default().has(&head.needs));
     assert_eq!((head.take_expected_digest(), head.take_expected_digest()), (Some(0), None));
 }
+
+#[test]
+fn a_change_that_may_have_been_dated_back_outlives_a_restored_removal() {
+    let at_second = |second: u64| call(1).at(crate::clock::hybrid::HybridTime::at_ms(second * 1000));
+    let entry = |replaced, changed, value: Option<&str>| {
+        let value = value.map(Blob::from);
+        Stored::<Plain<true>>::of_entry(Entry { key: "ann".into(), id: "x".into(), replaced, changed, value })
+    };
+    let removal = entry(at_second(100), None, None);
+
+    let stays =
+        |second| entry(CallId::default(), Some(at_second(second)), Some("v")).outliving(&removal).is_some();
+    assert_eq!([79, 80, 91, 101].map(stays), [false, true, true, true]);
+}
