@@ -1,5 +1,7 @@
 //! The settings of a node without modules, with type, default, range and documentation. The comments appear in
 //! `config/reference.toml`; after changing one, run `cargo run -- config reference > config/reference.toml`.
+//!
+//! These structs are released, and get no new field. A new setting is declared as in `methods.rs`.
 
 use super::keys::{Section, SectionValues};
 use super::kind::Kind;

@@ -1,4 +1,5 @@
-//! The parts of a leader that have work in the background. A new one needs a field, and a place in [`Parts::all`].
+//! The parts of a leader that have work in the background. A new one needs a field, a place in [`Parts::all`], and
+//! a higher [`KINDS`].
 
 use super::flows::Loaded;
 use super::garbage::Garbage;
