@@ -347,8 +347,9 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
     node.founding.set_seeks(true);
 
     let mut logged = BTreeMap::new();
+    let mut members = 1;
     loop {
-        tokio::time::sleep(REUNION_INTERVAL).await;
+        members = pause_until_members_change(&node, members).await;
 
         let mut all_here = true;
         for seed in seeds.named.iter().cloned().chain(node.founding.invited()) {
@@ -404,6 +405,20 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
             return node.founding.set_seeks(false);
         }
     }
+}
+
+/// Waits for `REUNION_INTERVAL`, or until the number of members differs from `known`, and returns that number. Entities
+/// wait for the end of the search, so it has to notice the last seed before the cluster reports that it is ready.
+async fn pause_until_members_change(node: &NodeCore, known: usize) -> usize {
+    let members = || node.ring.load().state().members().count();
+    let changed = async {
+        while members() == known {
+            tokio::time::sleep(RETRY_MIN).await;
+        }
+    };
+
+    let _ = tokio::time::timeout(REUNION_INTERVAL, changed).await;
+    members()
 }
 
 /// Joins the cluster of the node at `address`, with all data of this node, if it is this cluster that has to join the

@@ -19,7 +19,6 @@ use ringwork_core::wire::codec;
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::{AppState, Problem, changes, only_post};
-use ringwork_server::command::whole_body::binary_answer;
 use ringwork_server::modules::LoggedIn;
 use ringwork_server::operate::backup::protocol::{ArchiveOrder, StandbyOrder, StepTime, encode};
 use ringwork_server::operate::backup::routes::BINARY;
@@ -140,7 +139,7 @@ async fn step(
     let mut answer = Vec::new();
     rows::put(&mut answer, &encode(&StepTime { ended_ms, took_ms }), &encode(&cursor));
     cuts.iter().for_each(|(cut, changes)| rows::put(&mut answer, &cut.to_be_bytes(), changes));
-    Ok(binary_answer(answer))
+    Ok(HttpResponse::Ok().content_type(BINARY).body(answer))
 }
 
 async fn stop(state: Data<AppState>, request: HttpRequest, payload: Payload) -> Result<Json<Value>, Problem> {

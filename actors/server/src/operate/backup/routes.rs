@@ -3,7 +3,6 @@
 use super::origins::{self, Origin};
 use super::{ACCOUNTS, NOT_BACKED_UP};
 use super::{history, last, links};
-use crate::command::whole_body::binary_answer;
 use actix_web::http::StatusCode;
 use actix_web::web::Payload;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
@@ -264,7 +263,7 @@ async fn read(
     );
     body.extend_from_slice(&page.rows);
     let body = state.answers.hold(body).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
-    Ok(binary_answer(body))
+    Ok(HttpResponse::Ok().content_type(BINARY).body(body))
 }
 
 async fn restore_items(

@@ -1,7 +1,6 @@
 //! The routes under `/admin/replication`: those of operators, and the one that other clusters send to.
 
 use super::host::{self, RECEIVE};
-use crate::command::whole_body::binary_answer;
 use crate::operate::backup::ACCOUNTS;
 use crate::operate::backup::routes::must_serve;
 use actix_web::web::Payload;
@@ -306,5 +305,5 @@ async fn receive(
     }
 
     let reply = links.clone().receive(incoming).await.map_err(Problem::failed)?;
-    Ok(binary_answer(reply))
+    Ok(HttpResponse::Ok().content_type("application/octet-stream").body(reply))
 }
