@@ -51,6 +51,17 @@ fn both_ways_answer_alike() {
 }
 
 #[test]
+fn a_command_learns_the_length_of_any_answer() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &[]);
+    let key = "/buckets/b/keys/k";
+    assert_eq!(Client::ask_both_ways([node.address; 2], ("PUT", key, &[TEXT], "value"), &[]).status, 204);
+
+    let request = ("GET", key, &[("x-ringwork-length", "?")][..], "");
+    assert_eq!(Client::ask_both_ways([node.address; 2], request, &[]).header("x-ringwork-length"), "5");
+}
+
+#[test]
 fn the_router_takes_what_is_beyond_the_bounds() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &[]);

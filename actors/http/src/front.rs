@@ -19,6 +19,7 @@ pub mod event_stream;
 pub mod for_modules;
 pub mod guest;
 pub mod input;
+pub mod length;
 pub mod listener;
 mod metric;
 #[doc(hidden)]

@@ -9,4 +9,4 @@ pub mod outgoing;
 pub mod progress;
 pub mod source;
 pub mod table;
-pub mod whole_body;
+pub(crate) mod whole_body;

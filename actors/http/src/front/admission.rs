@@ -13,7 +13,7 @@ use super::problem::{OUTCOME, Problem};
 use super::request_span::RequestSpan;
 use super::traffic::outcome_with;
 use super::unread::Unread;
-use super::{access, audit};
+use super::{access, audit, length};
 use crate::visitors::routes::{Audience, DeepLinks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
@@ -236,6 +236,8 @@ pub async fn admit(
     if response.status().is_server_error() {
         mask_for_guest(&mut response);
     }
+
+    length::announce_if_asked(&mut response);
 
     let is_streamed = response.response().body().size() == BodySize::Stream;
     if is_streamed && response.request().version() < Version::HTTP_11 {

@@ -12,6 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::reason::Reason;
+use ringwork_http::front::length::ASK_FOR_LENGTH;
 use ringwork_net::certificates;
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -489,7 +490,7 @@ impl NodeClient {
                 .insert_header(("host", address.to_string())),
             None => self.http.request(method, format!("{}{path}", self.base)),
         };
-        for header in headers {
+        for header in headers.iter().chain([&ASK_FOR_LENGTH]) {
             request = request.insert_header(*header);
         }
         let sent = match body {

@@ -145,7 +145,9 @@ pub(super) fn read_plain<'headers, 'bytes: 'headers>(
     };
 
     let is_special = |Header { name, value }: &Header<'_>| {
-        ["expect", "origin"].iter().any(|special| name.eq_ignore_ascii_case(special))
+        ["expect", "origin", crate::front::length::NAME]
+            .iter()
+            .any(|special| name.eq_ignore_ascii_case(special))
             || name.eq_ignore_ascii_case("connection") && !value.eq_ignore_ascii_case(b"keep-alive")
     };
     // The library has rules of its own for other characters, such as `#`.

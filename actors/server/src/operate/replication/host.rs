@@ -14,6 +14,7 @@ use bytes::Bytes;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::internal::reason::Reason;
 use ringwork_core::replication::directory::Endpoint;
+use ringwork_http::front::length::ASK_FOR_LENGTH;
 use ringwork_net::certificates::for_client_that_trusts;
 use ringwork_replication::{
     Limit, LinkHost, LinkKind, Obstacle, Post, PostFailure, Render, Replacement, Successor, TypedPost,
@@ -316,6 +317,9 @@ impl LinkHost for Http {
         let has_token = token.is_some();
         if let Some(token) = token {
             request = request.bearer_auth(token);
+        }
+        if kind != LinkKind::Stream {
+            request = request.insert_header(ASK_FOR_LENGTH);
         }
         let request = request
             .insert_header(("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION"))))
