@@ -125,7 +125,8 @@ fn a_node_that_founded_a_cluster_alone_joins_the_old_one_with_its_data() {
     send(&first, "apart");
     let second = launches[1].attempt().unwrap_or_else(|(_, log)| panic!("{log}"));
     wait_until("there is one cluster", || cluster_of(&first) == old);
-    assert!(is_ready(&first) && is_ready(&second));
+    // A node that has joined is not ready until the settings of its new cluster have arrived.
+    wait_until("both are ready without a commit", || is_ready(&first) && is_ready(&second));
     for node in [&first, &second] {
         wait_until("what was acknowledged on either side is in it", || {
             let texts: Vec<String> = node.log_of("ann").into_iter().map(|(_, text)| text).collect();
