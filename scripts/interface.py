@@ -32,7 +32,9 @@ FACADE_CRATES = ["ringwork", "ringwork_entity", "ringwork_node", "ringwork_sim"]
 # Programs reach these only through `internal`, or through the paths that other crates have for their items.
 INNER_CRATES = {
     f"ringwork_{name}"
-    for name in "backup cli cluster http net platform replication ring server signals store".split()
+    for name in [
+        "backup", "cli", "cluster", "http", "net", "platform", "replication", "ring", "server", "signals", "store",
+    ]
 }
 # Only tests switch on the feature that has it.
 OF_TESTS = "‹ringwork_core::mutant::plant›"
