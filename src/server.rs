@@ -52,6 +52,8 @@ pub fn app_state(
 }
 
 /// Options of a node inside another program: its data on disk and its cluster as `settings` say, without HTTP.
+///
+/// [`NodeOptions`] cannot carry `handoff.priority` and `store.scrub_*`, so such a node uses their defaults.
 pub fn options(settings: &Settings, placement: Placement) -> Result<NodeOptions, ServeError> {
     server::options(&settings.into(), placement)
 }

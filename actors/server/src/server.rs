@@ -637,6 +637,8 @@ fn node_options(
 }
 
 /// Options of a node inside another program: its data on disk and its cluster as `settings` say, without HTTP.
+///
+/// [`NodeOptions`] cannot carry `handoff.priority` and `store.scrub_*`, so such a node uses their defaults.
 pub fn options(settings: &Settings, placement: Placement) -> Result<NodeOptions, ServeError> {
     production::check(settings).map_err(ServeError::Module)?;
     if settings.section::<AutomationSettings>().automatic || security::secret(settings).is_some() {
