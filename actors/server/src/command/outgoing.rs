@@ -1,5 +1,6 @@
 //! The HTTP client for requests that leave a program.
 
+use super::whole_body::WholeBodies;
 use ringwork_net::certificates;
 use rustls::ClientConfig;
 use std::sync::{Arc, LazyLock};
@@ -28,7 +29,7 @@ pub fn http_client() -> HttpClient {
         Ok(encryption) => connector = connector.rustls_0_23(encryption.clone()),
         Err(error) => tracing::error!(%error, "cannot set up TLS, so HTTPS requests will fail"),
     }
-    awc::Client::builder().connector(connector).disable_timeout().finish()
+    awc::Client::builder().connector(connector).disable_timeout().wrap(WholeBodies).finish()
 }
 
 /// To be called before a connector is made. A program's other dependencies may give rustls a second provider, and awc

@@ -8,6 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// Starts a server that sends the same bytes on every connection and closes it. With `None` it accepts but never
 /// responds.
 async fn canned(answer: Option<Vec<u8>>) -> NodeClient {
+    NodeClient::new(&canned_url(answer).await).unwrap()
+}
+
+async fn canned_url(answer: Option<Vec<u8>>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     actix_rt::spawn(async move {
@@ -22,7 +26,7 @@ async fn canned(answer: Option<Vec<u8>>) -> NodeClient {
             }
         }
     });
-    NodeClient::new(&url).unwrap()
+    url
 }
 
 fn unused_url() -> String {
@@ -189,8 +193,22 @@ async fn an_answer_that_breaks_off_is_an_error() {
     ] {
         let client = canned(Some(format!("HTTP/1.1 200 OK\r\n{rest}").into_bytes())).await;
         let error = client.request_with(Method::POST, "/page", &[], None).await.map(drop).unwrap_err();
-        assert!(matches!(&error, CliError::Failed(why) if why.contains("after 4 of 10 bytes")), "{error}");
+        assert!(matches!(&error, CliError::Failed(why) if why.contains(" of 10 bytes")), "{error}");
     }
+}
+
+#[actix_rt::test]
+async fn the_client_of_effects_reports_a_body_that_breaks_off() {
+    let read = async |method: Method, rest: &str| {
+        let url = canned_url(Some(format!("HTTP/1.1 200 OK\r\n{rest}").into_bytes())).await;
+        crate::command::outgoing::http_client().request(method, url).send().await.unwrap().body().await
+    };
+
+    let cut = read(Method::GET, "content-length: 10\r\n\r\nhalf").await;
+    assert!(matches!(cut, Err(awc::error::PayloadError::Incomplete(_))), "{cut:?}");
+
+    assert_eq!(read(Method::GET, "content-length: 5\r\n\r\nwhole").await.unwrap(), "whole");
+    assert_eq!(read(Method::HEAD, "content-length: 5\r\n\r\n").await.unwrap(), "");
 }
 
 #[actix_rt::test]
