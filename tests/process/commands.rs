@@ -252,3 +252,35 @@ fn modules_that_are_switched_off_say_so_and_searches_go_on() {
     }
     node.stop();
 }
+
+#[test]
+fn a_list_that_breaks_off_between_two_pages_is_an_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &[]);
+    assert_eq!(node.ask("PUT", "/buckets/b/keys/k", "value").status, 204);
+    assert_eq!(stdout_of(&node.run(&["kv", "keys", "b"])), "k\n");
+
+    // A relay that closes the connection after the chunk with the key.
+    let relay = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", relay.local_addr().unwrap());
+    let mut upstream = std::net::TcpStream::connect(node.address).unwrap();
+    let relaying = std::thread::spawn(move || {
+        let (mut command, _) = relay.accept().unwrap();
+        for line in BufReader::new(&command).lines().map(Result::unwrap).take_while(|line| !line.is_empty()) {
+            write!(upstream, "{line}\r\n").unwrap();
+        }
+        write!(upstream, "\r\n").unwrap();
+
+        for line in BufReader::new(&upstream).lines().map(Result::unwrap) {
+            write!(command, "{line}\r\n").unwrap();
+            if line.contains(r#"["k"]"#) {
+                return;
+            }
+        }
+    });
+
+    let listed = program().args(["kv", "keys", "b", "--node", &url]).output().unwrap();
+    relaying.join().unwrap();
+    assert_eq!((listed.status.code(), stdout_of(&listed).as_str()), (Some(1), "k\n"));
+    assert!(stderr_of(&listed).contains("it is incomplete"), "{}", stderr_of(&listed));
+}

@@ -36,6 +36,9 @@ pub(super) const DESCRIPTION_BYTES: &str = "x-ringwork-description-bytes";
 pub(super) const DESCRIBED_TYPE: &str = "x-ringwork-content-type";
 /// The header that says that the texts of an update, or the names in a list, are percent-encoded.
 pub(super) const PERCENT_ENCODED: &str = "x-ringwork-percent-encoded";
+/// The header that asks for a last object `{"done":true}` in a streamed list. A node that will send it repeats the
+/// header. Some HTTP clients cannot tell the end of a chunked body from a connection that was closed.
+pub(super) const MARKS_END: &str = "x-ringwork-marks-end";
 
 declare!(
     Restorable::new("bucket", "kv", |name, _| {

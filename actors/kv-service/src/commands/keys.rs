@@ -1,6 +1,7 @@
 //! `ringwork kv keys`: prints keys as they arrive, and fails if the list is incomplete. The node plans the coverage.
 
 use super::{KeysArguments, bucket_path};
+use crate::portable::MARKS_END;
 use bytes::{Buf, BytesMut};
 use ringwork_server::command::client::{
     CliError, explanation, json_line, printable, query_string, write_line,
@@ -41,7 +42,9 @@ pub(super) async fn print_list(
         ))
     };
 
-    let mut stream = client.open_stream(&path, &[]).await?.ok_or_else(no_list)?;
+    let mut stream = client.open_stream(&path, &[(MARKS_END, "true")]).await?.ok_or_else(no_list)?;
+    // A node of an earlier release does not mark the end.
+    let mut lacks_end = stream.has_header(MARKS_END);
     let mut rest = BytesMut::new();
     while let Some(piece) = stream.next(SILENCE_MAX).await? {
         rest.extend_from_slice(&piece);
@@ -50,6 +53,11 @@ pub(super) async fn print_list(
             if let Some(why) = object.get("error").and_then(Value::as_str) {
                 return Err(CliError::Failed(format!("the list is incomplete: {}", explanation(why))));
             }
+            if object["done"] == true {
+                lacks_end = false;
+                continue;
+            }
+
             let keys = object.get(many).and_then(Value::as_array).ok_or_else(no_list)?;
             for key in keys.iter().filter_map(Value::as_str) {
                 let line =
@@ -63,7 +71,7 @@ pub(super) async fn print_list(
         }
     }
 
-    if !rest.is_empty() {
+    if lacks_end || !rest.is_empty() {
         return Err(CliError::Failed(
             "the node ended the list early; it is incomplete: try again".to_owned(),
         ));

@@ -6,9 +6,10 @@ use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
 use super::stream::{self, Pieces, Whole};
-use crate::portable::PERCENT_ENCODED;
+use crate::portable::{MARKS_END, PERCENT_ENCODED};
 use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX};
 use crate::store::{Buckets, Keys};
+use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_http::percent;
@@ -84,7 +85,17 @@ async fn listed(
     let encodes = request.headers().get(PERCENT_ENCODED).is_some_and(|value| value == "true");
     match how {
         Some("stream") => {
-            Ok(stream::start(riak, Streamed { source: begin()?, document, encodes, is_empty: true }))
+            let marks_end = request.headers().get(MARKS_END).is_some_and(|value| value == "true");
+            let list =
+                Streamed { source: begin()?, document, encodes, marks_end, is_empty: true, has_ended: false };
+
+            let mut response = stream::start(riak, list);
+            if marks_end {
+                response
+                    .headers_mut()
+                    .insert(HeaderName::from_static(MARKS_END), HeaderValue::from_static("true"));
+            }
+            Ok(response)
         }
         Some("true") => whole(riak, begin()?, document, encodes).await,
         // Riak's response if the request does not ask for a list.
@@ -118,7 +129,9 @@ struct Streamed {
     /// The properties, which come first.
     document: Option<Value>,
     encodes: bool,
+    marks_end: bool,
     is_empty: bool,
+    has_ended: bool,
 }
 
 impl Pieces for Streamed {
@@ -133,13 +146,20 @@ impl Pieces for Streamed {
         if let Some(document) = self.document.take() {
             return Ok(Some(document.to_string()));
         }
+        if self.has_ended {
+            return Ok(None);
+        }
+
         loop {
             // Clients expect at least one object, and no empty list after non-empty ones.
             let names = match self.source.next(self.encodes).await? {
                 Some(names) if names.is_empty() => continue,
                 Some(names) => names,
                 None if self.is_empty => Vec::new(),
-                None => return Ok(None),
+                None => {
+                    self.has_ended = true;
+                    return Ok(self.marks_end.then(|| json!({ "done": true }).to_string()));
+                }
             };
             self.is_empty = false;
             return Ok(Some(json!({ self.source.field(): names }).to_string()));

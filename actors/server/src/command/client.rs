@@ -245,12 +245,21 @@ impl Answer {
 }
 
 /// The body of a streaming answer, as it arrives.
-pub struct NodeStream(LocalBoxStream<'static, Result<Bytes, PayloadError>>);
+pub struct NodeStream {
+    headers: awc::http::header::HeaderMap,
+    body: LocalBoxStream<'static, Result<Bytes, PayloadError>>,
+}
 
 impl NodeStream {
+    /// Whether the answer has this header.
+    #[doc(hidden)]
+    pub fn has_header(&self, name: &str) -> bool {
+        self.headers.contains_key(name)
+    }
+
     /// Returns the next bytes, or `None` at the end of the stream. Fails if nothing arrives within `idle_timeout`.
     pub async fn next(&mut self, idle_timeout: Duration) -> Result<Option<Bytes>, CliError> {
-        match tokio::time::timeout(idle_timeout, self.0.next()).await {
+        match tokio::time::timeout(idle_timeout, self.body.next()).await {
             Ok(Some(Ok(bytes))) => Ok(Some(bytes)),
             Ok(Some(Err(error))) => {
                 Err(CliError::Failed(format!("the stream broke: {}", explanation(&error.to_string()))))
@@ -462,7 +471,7 @@ impl NodeClient {
             if !response.status().is_success() {
                 return Err(self.refusal(&self.read_answer(&mut response, &Method::GET).await?));
             }
-            Ok(Some(NodeStream(response.boxed_local())))
+            Ok(Some(NodeStream { headers: response.headers().clone(), body: response.boxed_local() }))
         };
         tokio::time::timeout(self.answer_timeout, opening).await.unwrap_or_else(|_| {
             let seconds = self.answer_timeout.as_secs_f32();
@@ -602,7 +611,11 @@ impl NodeClient {
             }
             None => {
                 let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
-                let suggestion = if status < 500 { "; is this a ringwork node?" } else { "" };
+                let suggestion = match status {
+                    413 => "; raise the limit of the proxy before the node, in nginx client_max_body_size",
+                    ..500 => "; is this a ringwork node?",
+                    _ => "",
+                };
                 format!("{}, and gave no reason{suggestion}", reason.unwrap_or("unknown status"))
             }
         };
