@@ -457,24 +457,26 @@ fn seeds_pass() {
 /// Entities are not created while the founder looks for its seeds, and a call waits only two seconds for that.
 #[test]
 fn the_founder_ends_its_search_when_the_last_seed_has_joined() {
-    Fleet::run(0, MACHINES, RING_SIZE, modules, async |fleet| {
-        fleet.share_seeds(EXPECTED_NODES);
-        (0..EXPECTED_NODES).for_each(|machine| fleet.start(machine));
+    for seed in 0..24 {
+        Fleet::run(seed, MACHINES, RING_SIZE, modules, async |fleet| {
+            fleet.share_seeds(EXPECTED_NODES);
+            (0..EXPECTED_NODES).for_each(|machine| fleet.start(machine));
 
-        let members = |node: &Node| node.core().ring.load().state().members().count();
-        let mut found = None;
-        for _ in 0..600 {
-            sleep(Duration::from_millis(100)).await;
-            found = fleet.with(0, members);
-            if found == Some(EXPECTED_NODES.into()) {
-                break;
+            let members = |node: &Node| node.core().ring.load().state().members().count();
+            let mut found = None;
+            for _ in 0..600 {
+                sleep(Duration::from_millis(100)).await;
+                found = fleet.with(0, members);
+                if found == Some(EXPECTED_NODES.into()) {
+                    break;
+                }
             }
-        }
-        assert_eq!(found, Some(EXPECTED_NODES.into()));
+            assert_eq!(found, Some(EXPECTED_NODES.into()));
 
-        sleep(Duration::from_millis(500)).await;
-        assert_eq!(fleet.with(0, |node| node.core().founding.seeks()), Some(false));
-    });
+            sleep(Duration::from_millis(1000)).await;
+            assert_eq!(fleet.with(0, |node| node.core().founding.seeks()), Some(false), "seed {seed}");
+        });
+    }
 }
 
 #[test]

@@ -348,8 +348,13 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
 
     let mut logged = BTreeMap::new();
     let mut members = 1;
+    let mut backoff = Backoff::new(REUNION_INTERVAL, REUNION_INTERVAL);
     loop {
-        members = pause_until_members_change(&node, members).await;
+        if let Some(count) = pause_until_members_change(&node, members, backoff.next_pause()).await {
+            // A seed that has just joined may not have adopted this cluster yet, so it is soon asked again.
+            backoff = Backoff::new(RETRY_MIN, REUNION_INTERVAL);
+            members = count;
+        }
 
         let mut all_here = true;
         for seed in seeds.named.iter().cloned().chain(node.founding.invited()) {
@@ -407,18 +412,18 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
     }
 }
 
-/// Waits for `REUNION_INTERVAL`, or until the number of members differs from `known`, and returns that number. Entities
-/// wait for the end of the search, so it has to notice the last seed before the cluster reports that it is ready.
-async fn pause_until_members_change(node: &NodeCore, known: usize) -> usize {
+/// Returns the number of members as soon as it differs from `known`, or `None` after `pause`. Entities wait for the end
+/// of the search, so it has to notice the last seed before the cluster reports that it is ready.
+async fn pause_until_members_change(node: &NodeCore, known: usize, pause: Duration) -> Option<usize> {
     let members = || node.ring.load().state().members().count();
     let changed = async {
         while members() == known {
             tokio::time::sleep(RETRY_MIN).await;
         }
+        members()
     };
 
-    let _ = tokio::time::timeout(REUNION_INTERVAL, changed).await;
-    members()
+    tokio::time::timeout(pause, changed).await.ok()
 }
 
 /// Joins the cluster of the node at `address`, with all data of this node, if it is this cluster that has to join the

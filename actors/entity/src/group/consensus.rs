@@ -142,7 +142,7 @@ impl Consensus {
                 // The groups of a worker that is full are missing in the answer.
                 self.workers().iter().for_each(|worker| drop(worker.post(Event::Scan(shared.clone()))));
             }
-            Request::Replica { .. } if creation.get().is_none() => reply.send(Err(self.want_creation())),
+            Request::Replica { .. } if creation.get().is_none() => reply.send(Err(self.want_creation(from))),
             Request::Replica { group, order } => {
                 self.post(group, reply, |reply| Event::Order(group, order, reply))
             }

@@ -97,9 +97,13 @@ impl Consensus {
             && (members.len() > 1 || self.local.may_have_forgotten() || locked(&self.creating).is_wanted)
     }
 
-    pub(super) fn want_creation(&self) -> Fault {
+    pub(super) fn want_creation(&self, from: NodeId) -> Fault {
         let node = &self.local.node;
         if node.is_outside() || node.is_forming() {
+            // A member that asks knows already that this node is admitted. The news is on its way, so it should retry.
+            if from != node.id {
+                return Fault::NotLeader;
+            }
             return EntityError::Refused(format!("node {} is in no cluster yet", node.name)).into();
         }
         if !std::mem::replace(&mut locked(&self.creating).is_wanted, true) {
