@@ -260,3 +260,18 @@ fn an_emptied_first_seed_fails_the_probe() {
     (1..3).for_each(|number| cluster.spawn_again(number));
     wait_until("it has joined", || cluster.ask(0, "GET", "/health/safe", "").body.contains("force-replace"));
 }
+
+#[test]
+fn a_module_that_only_an_absent_member_may_run_is_explained() {
+    let mut cluster = Cluster::start(2, &SETTINGS);
+    run(cluster.node(0), "wait safe");
+
+    cluster.stop(1);
+    cluster.stop(0);
+    cluster.launches[0] = cluster.launches[0].clone().set(&["chat.enabled=false"]);
+    cluster.start_again(0);
+    wait_until("doctor names the way out", || {
+        let findings = attempt(cluster.node(0), "doctor").unwrap_or_else(|findings| findings);
+        findings.contains("lacks the module chat, which the cluster ran when all members last answered")
+    });
+}

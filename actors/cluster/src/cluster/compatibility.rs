@@ -55,7 +55,8 @@ fn objection(record: &Record, copies: usize, program: &Program) -> Option<String
     let of_program = |lack| {
         format!(
             "its program lacks {lack}, which the cluster runs: start the same program as on the members, with the same \
-         modules enabled"
+             modules enabled. If they no longer run that, it counts until all of them have answered: start or \
+             force-remove those that are down"
         )
     };
     record.objection_to(copies).or_else(|| program.lack_of(&record.program).map(of_program))

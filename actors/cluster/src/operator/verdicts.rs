@@ -398,7 +398,13 @@ impl Facts {
         for (member, condition) in &self.conditions {
             let name = self.state.name_of(*member);
             if let Some(lack) = condition.program.lack_of(&self.record.program) {
-                let text = format!("the program of {name} lacks {lack}, which other members run");
+                let is_alike = |other: &Condition| other.program == condition.program;
+                let who = if !self.absences.is_empty() && self.conditions.values().all(is_alike) {
+                    "the cluster ran when all members last answered; start or force-remove those that are down"
+                } else {
+                    "other members run"
+                };
+                let text = format!("the program of {name} lacks {lack}, which {who}");
                 findings.push(difference(text, !condition.lacks_nothing_needed));
             }
             findings.extend(

@@ -20,6 +20,9 @@ const JOINERS_STABLE_FOR: Duration = Duration::from_secs(10);
 const JOINERS_AWAITED_FOR: Duration = Duration::from_secs(30);
 /// How long a joining node may be down before it is forgotten. It holds no data, and can join again.
 const JOINER_FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+/// How long a majority must have been missing before an operator is told how to give it up. A node that has just
+/// started sees all others as down.
+const ADVISE_REMOVAL_AFTER: Duration = Duration::from_secs(5);
 
 fn duration_of(durations: &[(NodeId, Duration)], node: NodeId) -> Option<Duration> {
     durations.iter().find(|(other, _)| *other == node).map(|(_, duration)| *duration)
@@ -169,6 +172,13 @@ impl Situation<'_> {
         }
 
         if present.len() <= absent.len() && !planted(Mutant::GiveUpLastCopy) {
+            let is_recent =
+                |member: &NodeId| self.down_here_for(*member).is_some_and(|down| down < ADVISE_REMOVAL_AFTER);
+            if absent.iter().any(is_recent) {
+                let name = self.state.name_of(self.me);
+                return Err(format!("{name} is trying to reach a majority of the members"));
+            }
+
             return Err(format!(
                 "no majority of the members answers; it lacks {}. Start them; if they are lost, run {}",
                 self.names(&absent),

@@ -322,3 +322,13 @@ fn a_restart_between_two_updates_begins_the_absence_again() {
     presence.update(&cluster.state, |member| member == id(3), 2 * HOUR);
     assert_eq!(presence.durations(true, 2 * HOUR), [(id(3), Duration::ZERO)]);
 }
+
+#[test]
+fn a_member_that_has_just_started_advises_no_removal() {
+    let mut cluster = Cluster::of(3);
+    cluster.down_for = vec![(id(1), Duration::from_secs(1)), (id(2), Duration::from_secs(1))];
+    assert_waits(cluster.decide(3), "n3 is trying to reach a majority");
+
+    cluster.down_for = vec![(id(1), HOUR), (id(2), HOUR)];
+    assert_waits(cluster.decide(3), "force-remove n1");
+}
