@@ -28,7 +28,8 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::task::JoinHandle;
 
-const BATCH_BYTES: usize = 1024 * 1024;
+/// Less than the 1 MiB that nginx accepts by default. Only a larger item makes a larger batch.
+const BATCH_BYTES: usize = 1_000_000;
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
 
 /// What a restore has done.
@@ -362,6 +363,10 @@ impl<'a> Batches<'a> {
     }
 
     pub(super) async fn add(&mut self, item: &[u8]) -> Result<(), CliError> {
+        if !self.batch.is_empty() && self.batch.len() + item.len() > BATCH_BYTES {
+            self.flush().await?;
+        }
+
         rows::put(&mut self.batch, &[], item);
         if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush().await }
     }
@@ -388,5 +393,23 @@ impl<'a> Batches<'a> {
             oldest.await.map_err(|error| CliError::Failed(error.to_string()))??;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[actix_rt::test]
+    async fn a_batch_is_sent_before_it_outgrows_the_limit_of_a_proxy() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = NodeClient::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap();
+        let mut batches = Batches::new(&client, "kv");
+
+        let item = vec![0; 300_000];
+        for _ in 0..4 {
+            batches.add(&item).await.unwrap();
+        }
+        assert_eq!((batches.sent.len(), batches.batch.len() / item.len()), (1, 1));
     }
 }
