@@ -119,7 +119,6 @@ impl Lines<'_> {
     }
 
     fn write_extract(&mut self, part: &Part<'_>, extract: &Extract) -> Result<(), CliError> {
-        part.warn_of_unknown(&extract.entities);
         self.count += (part.rules.export)(extract, &mut self.output)?;
         part.require_matches(&[extract])
     }

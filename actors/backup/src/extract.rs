@@ -142,14 +142,6 @@ impl<'a> Part<'a> {
         Ok(())
     }
 
-    /// Names the entities that this program cannot print, if all are meant.
-    pub(super) fn warn_of_unknown(&self, stored: &EntityVersions) {
-        let known = (self.rules.entities)();
-        for name in stored.keys().filter(|name| self.names.is_empty() && !known.contains_key(*name)) {
-            super::warn(&printable(&format!("the entity {name} is left out: use the program that has it")));
-        }
-    }
-
     pub(super) fn of_backup(&self, chosen: &Chosen) -> Result<Extract, CliError> {
         Extract::of_chosen(chosen, self.rules.module, self.select(true)?)
     }
@@ -208,8 +200,6 @@ impl Extract {
             }
         }
 
-        extract.entities.clone_from(&chosen.manifest.entities);
-
         if let Some((archive, point)) = &chosen.later {
             for segment in archive.segments(point.base.segment..point.end_segment) {
                 let mut changes = segment?.changes(&(0..point.cut))?.rows;
@@ -229,7 +219,7 @@ impl Extract {
         let extract = Self::read_snapshot(client, &module.at(&taken.snapshot), selection).await;
 
         module.release(client, &taken).await;
-        Ok(Self { entities: taken.entities, ..extract? })
+        extract
     }
 
     async fn read_snapshot(
@@ -256,8 +246,6 @@ impl Extract {
 
 /// Rows in the order of their keys. Its files are a chain of backups.
 pub struct Extract {
-    /// What the program of its cluster had.
-    pub(super) entities: EntityVersions,
     directory: Directory,
     chain: Vec<Manifest>,
     unsorted: BTreeMap<Bytes, Bytes>,
@@ -277,7 +265,6 @@ impl Extract {
         let (_folder, (chain, unsorted, unsorted_bytes)) =
             (tempfile::tempdir().map_err(without_room)?, Default::default());
         Ok(Self {
-            entities: EntityVersions::new(),
             directory: Directory::open(&Place::on_disk(_folder.path()))?,
             chain,
             unsorted,

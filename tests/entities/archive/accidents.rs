@@ -168,3 +168,26 @@ fn an_export_resumes_with_the_keys_that_have_changed() {
     let list: Value = serde_json::from_str(&site.run("export --only entity:lists")).unwrap();
     assert_eq!(followed(&format!("{options} --after {mark}"), &second).0, [deleted, list]);
 }
+
+#[test]
+fn an_export_names_stored_entities_that_the_running_program_lacks() {
+    let directory = tempfile::tempdir().unwrap();
+    let shop = launch(directory.path()).by(env!("CARGO_BIN_EXE_shop").as_ref()).attempt().unwrap();
+    assert_eq!(shop.ask("POST", "/stock/tea/add", r#"{"count": 1}"#).status, 200);
+    shop.stop();
+
+    let site = Site { node: launch(directory.path()).attempt().unwrap(), directory };
+    assert_eq!(warnings(&site, "export").matches("stock is left out").count(), 1);
+}
+
+#[test]
+fn doctor_reports_a_restore_until_it_has_ended() {
+    let site = Site::new(8);
+    let doctor = || run(&site.node, "doctor").unwrap_or_else(|findings| findings);
+
+    site.post("/admin/restore/entities", json!({ "step": "begin", "backup": "b" }));
+    site.refuses("doctor", "an unfinished restore");
+
+    site.post("/admin/restore/entities", json!({ "step": "finish", "backup": "b" }));
+    assert!(!doctor().contains("an unfinished restore"), "{}", doctor());
+}

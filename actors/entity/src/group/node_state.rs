@@ -54,6 +54,8 @@ pub(crate) struct Summary {
     /// In the groups that it leads.
     pub(crate) stuck_runs: usize,
     pub(crate) lags: Lags,
+    /// Those of the led ones that refuse calls until a restore has ended.
+    pub(crate) restoring: usize,
 }
 
 /// Detects that a disk was rolled back: see [`Progress`].

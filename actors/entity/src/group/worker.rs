@@ -523,6 +523,8 @@ impl GroupWorker {
             summary.replicas += 1;
             summary.stuck_runs += group.leader.as_ref().map_or(0, Leader::stuck_runs);
             summary.lags = group.leader.iter().map(Leader::lags).fold(summary.lags, Lags::worst);
+            summary.restoring +=
+                usize::from(group.leader.as_ref().is_some_and(Leader::has_unfinished_restore));
             summary.led += usize::from(group.leader.is_some());
             summary.passable +=
                 usize::from(replica.could_pass_on(self.round_input.of(&group.intended, group.rows.as_ref())));

@@ -13,8 +13,9 @@ use crate::store::rows::{Address, COLLECTIONS, Collections, ELEMENT, STATE, join
 use crate::store::rows::{JOB, QUEUED};
 use bytes::Bytes;
 use ringwork_backup::extract::{Extract, Reader, Selection, SnapshotRules};
+use ringwork_backup::warn;
 use ringwork_platform::locks::locked;
-use ringwork_server::command::client::CliError;
+use ringwork_server::command::client::{CliError, printable};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -51,6 +52,16 @@ fn failed(error: impl std::fmt::Display) -> CliError {
     CliError::Failed(error.to_string())
 }
 
+/// Says once for each entity of the stored keys that this program lacks it.
+fn warn_if_unknown(entity: &str) {
+    static SEEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+    let is_new = locked(&SEEN).insert(entity.to_owned());
+    if is_new && !entity.is_empty() && kind_named(entity).is_err() {
+        warn(&printable(&format!("the entity {entity} is left out: use the program that has it")));
+    }
+}
+
 /// A name is `ENTITY` or `ENTITY/KEY`. Without any, all entities of the program are meant.
 fn select(names: &[&str], is_whole: bool) -> Result<Selection, String> {
     let mut entities = BTreeSet::from_iter(locked(&KINDS).keys().copied().filter(|_| names.is_empty()));
@@ -65,7 +76,13 @@ fn select(names: &[&str], is_whole: bool) -> Result<Selection, String> {
     }
 
     // One range for each kind of row, from the first chosen key to the last. No text has the byte 0xff.
+    let is_all = names.is_empty();
     let range = |kind: u8| {
+        // The keys of other entities are read only to warn of them.
+        if is_all && kind == STATE {
+            return Some(join(&[&[STATE]])..join(&[&[STATE + 1]]));
+        }
+
         let of_key = |key: &Address| match kind {
             JOB | QUEUED => [key.rows_of(kind), join(&[&key.rows_of(kind), &[0xff]])],
             ELEMENT => [key.element(0, &[]), key.element(u64::MAX, &[0xff])],
@@ -87,7 +104,12 @@ fn select(names: &[&str], is_whole: bool) -> Result<Selection, String> {
     let ranges = kinds.filter_map(range).collect();
 
     let has = move |row: &[u8]| {
-        Address::of_row(row).is_some_and(|it| entities.contains(it.entity()) || keys.contains(&it))
+        let Some(address) = Address::of_row(row) else { return false };
+        let is_chosen = entities.contains(address.entity()) || keys.contains(&address);
+        if is_all && !is_chosen && row.starts_with(&[STATE]) {
+            warn_if_unknown(address.entity());
+        }
+        is_chosen
     };
     Ok(Selection { ranges, has: Box::new(has) })
 }

@@ -258,6 +258,11 @@ impl Health for Consensus {
                 locked(&self.local.differing).len(),
                 "replicas that differ, and no majority of equal ones",
             ),
+            (
+                true,
+                total(|it| it.restoring),
+                "an unfinished restore, so calls are refused; if it was interrupted, run the restore again",
+            ),
             (false, total(|it| it.damaged), "damaged rows here, which are fetched again"),
             (false, total(|it| it.at_risk), "no voter to spare"),
             (false, total(|it| it.misplaced), "yet to move"),

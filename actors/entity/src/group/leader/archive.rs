@@ -69,6 +69,14 @@ impl Leader {
         self.group.mode.lags(self.group.now_ms())
     }
 
+    pub(crate) fn has_unfinished_restore(&self) -> bool {
+        self.group.mode.has_unfinished_restore()
+    }
+
+    pub(crate) fn take_change_of_mode(&mut self) -> bool {
+        self.group.mode.take_change()
+    }
+
     pub(super) fn take_for_archive(&mut self, task: ArchiveTask, reply: ReplyTo) {
         let needs_position = matches!(task, ArchiveTask::Begin(_) | ArchiveTask::Cut(_));
         match self.answer_archive(task) {

@@ -102,6 +102,8 @@ pub(super) struct Mode {
     peeked_at: Option<Moment>,
     /// The snapshots for which messages are held back, and until when.
     holds: BTreeMap<u64, Moment>,
+    /// Why the group was closed at the last call of `take_change`, if it was.
+    reported_closure: Option<Obstacle>,
 }
 
 impl Mode {
@@ -153,6 +155,19 @@ impl Mode {
 
     pub(super) fn is_standby(&self) -> bool {
         self.is_restoring() && self.rows.standby.is_some()
+    }
+
+    /// Whether a restore has begun and not ended, other than the lasting one of a standby.
+    pub(super) fn has_unfinished_restore(&self) -> bool {
+        self.is_restoring() && !self.is_standby()
+    }
+
+    /// Whether the group has opened, or was closed for another reason, since the last call.
+    pub(super) fn take_change(&mut self) -> bool {
+        let closure = self.is_closed().then(|| self.closure());
+        let has_changed = closure != self.reported_closure;
+        self.reported_closure = closure;
+        has_changed
     }
 
     /// Says why the group is closed.

@@ -150,10 +150,17 @@ impl GroupWorker {
 
         self.last_sync += u64::from(round.needs_sync);
         let sync = round.needs_sync.then_some(self.last_sync);
+        let mut has_mode_changed = false;
         for id in &due {
-            if let Some(Group { replica: Some(replica), .. }) = self.groups.get_mut(id) {
+            if let Some(Group { replica: Some(replica), leader, .. }) = self.groups.get_mut(id) {
                 round.send_now.add(*id, replica.submitted(sync));
+                has_mode_changed |= leader.as_mut().is_some_and(|leader| leader.take_change_of_mode());
             }
+        }
+
+        // `doctor` is often run right after a restore, and must not report the state of the last tick.
+        if has_mode_changed && !is_tick {
+            self.publish_summary();
         }
 
         // Send before the write, so that the followers store the entries while this node does.

@@ -4,7 +4,7 @@
 //! no receipt for it.
 
 use super::lines::{KeyLine, MODULE, empty_table, names_of};
-use super::{failed, kind_named};
+use super::{failed, kind_named, warn_if_unknown};
 use crate::call::api::state::shown;
 use crate::store::disk::{Table, parse};
 use crate::store::item::Item;
@@ -16,7 +16,6 @@ use crate::store::runs::workflow_of;
 use bytes::Bytes;
 use ringwork_backup::extract::Selection;
 use ringwork_backup::mirror::{Feed, Mirror};
-use ringwork_backup::warn;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Action;
@@ -47,8 +46,6 @@ pub(super) struct ChangedKeys {
     selection: Selection,
     /// `None` while the first state is loaded.
     touched: Option<Touched>,
-    /// The entities of the keys that were passed over.
-    skipped: BTreeSet<String>,
 }
 
 fn by_id(id: CallId, row: &[u8]) -> Bytes {
@@ -123,7 +120,7 @@ fn print_key(
 
 impl ChangedKeys {
     pub(super) fn new(selection: Selection) -> Self {
-        Self { selection, touched: None, skipped: BTreeSet::new() }
+        Self { selection, touched: None }
     }
 
     /// To be called before a row of the message changes.
@@ -175,14 +172,8 @@ impl Feed for ChangedKeys {
             }
             // The cluster may have got a newer program since this command began.
             [STATE, ..] => {
-                if let Some(address) = Address::of_row(row)
-                    && self.skipped.insert(address.entity().to_owned())
-                    && kind_named(address.entity()).is_err()
-                {
-                    warn(&printable(&format!(
-                        "the entity {} is left out: use the program that has it",
-                        address.entity()
-                    )));
+                if let Some(address) = Address::of_row(row) {
+                    warn_if_unknown(address.entity());
                 }
                 Ok(())
             }
