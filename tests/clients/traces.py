@@ -2,6 +2,7 @@
 
 import collections
 import gzip
+import http.client
 import json
 import subprocess
 import sys
@@ -194,6 +195,34 @@ def jobs_stay_in_their_trace(testbed, outside):
     require(f'"trace_id":"{"a" * 32}"' in node.log.read_text(), "the log does not name the trace")
 
 
+def a_call_continues_the_span_of_the_programs_own_tracer(testbed, outside):
+    [node] = cluster(testbed, outside, 1, LEDGER_VERSION="parcel")
+    axum = http.client.HTTPConnection(node.must("POST", "/outside", {}).text, timeout=60)
+    axum.request("GET", "/")
+    trace, parent = axum.getresponse().read().decode().split()
+    spans = outside.wait_for(trace, ["parcels weigh", "parcels stamp", "parcels post", "parcels deliver/drive"])
+    below = {span.name for span in spans if span.parent == parent}
+    require(below == {"parcels weigh", "parcels post"}, f"the spans are {spans}")
+
+
+def the_check_and_the_start_agree(testbed, outside):
+    for name, value, is_valid in [("TIMEOUT", "10s", True), ("CERTIFICATE", "missing.pem", False), ("ENDPOINT", f"{outside.url}\n", True)]:
+        variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, **EXPORT, f"OTEL_EXPORTER_OTLP_{name}": value}
+        command = [testbed.program, "config", "check"]
+        result = subprocess.run(command, env=testbed.environment | variables, capture_output=True, text=True, timeout=60, check=False)
+        require((result.returncode == 0) == is_valid, f"{name}: {result}")
+        if not is_valid:
+            continue
+
+        node = Node(testbed, name.lower(), ["cluster.ring_size=12"])
+        node.own_environment = {"LEDGER_VERSION": "parcel", **variables}
+        node.start()
+        trace = str(len(name)) * 32
+        node.must("POST", "/parcels/a/sign", {}, header(trace))
+        [request] = [span for span in outside.wait_for(trace, ["POST /parcels/{key}/sign"]) if span.parent == CLIENT_SPAN]
+        require([request.attributes["url.scheme"], request.attributes["url.path"]] == ["http", "/parcels/a/sign"], f"{request}")
+
+
 def a_call_on_the_socket_continues_its_trace(testbed, outside):
     node = Node(testbed, "n1", ["cluster.ring_size=12"])
     node.own_environment = {"LEDGER_VERSION": "club", "OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, **EXPORT}
@@ -301,6 +330,8 @@ CASES = [
     (an_order_is_one_trace, "shop"),
     (jobs_stay_in_their_trace, "ledger"),
     (a_call_on_the_socket_continues_its_trace, "ledger"),
+    (a_call_continues_the_span_of_the_programs_own_tracer, "ledger"),
+    (the_check_and_the_start_agree, "ledger"),
     (replicas_have_spans, "ringwork"),
     (a_hanging_receiver_holds_no_call_up, "ledger"),
     (spans_that_are_refused_do_not_count, "ledger"),

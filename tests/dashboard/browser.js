@@ -311,13 +311,14 @@ test("methods are called and measured, and a key shows its history", async (cont
   await page.locator("#activity-keys").getByRole("button", { name: HOSTILE }).waitFor();
   await checkAccessibility(page);
   node.run("entities", "call", "parcels", HOSTILE, "sign");
+  await page.locator("#entities-search select").evaluate((select) => (select.value = "probes"));
   await page.locator("#activity-keys").getByRole("button", { name: HOSTILE }).click();
   const history = page.locator("#entities-history");
   await history.locator("tr", { hasText: "drive/1" }).getByText("<b>lost</b>").waitFor();
   await history.getByRole("cell", { name: "post" }).waitFor();
   await checkAccessibility(page);
 
-  await page.locator("#entities-search select").selectOption("parcels");
+  assert.equal(await page.locator("#entities-search select").inputValue(), "parcels");
   await page.locator("#entities-ended").getByLabel("Outcome").selectOption("step-failed");
   await page.getByRole("button", { name: "Ended runs" }).click();
   await page.locator("#entities-runs").getByRole("button", { name: HOSTILE }).waitFor();

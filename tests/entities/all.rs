@@ -8,6 +8,8 @@ mod archive_scripts;
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;
+#[allow(dead_code)] // its `add`
+mod billing;
 mod calendar;
 mod club;
 mod club_scripts;
@@ -25,6 +27,7 @@ mod program_version;
 mod quarantine;
 mod reference;
 mod remote;
+mod rollouts;
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/rooms.rs"]
 mod rooms;

@@ -22,6 +22,12 @@ impl Clock {
         context.set_cron("strike", &pattern, &zone, Self::later().strike());
     }
 
+    /// The timer waits while this runs.
+    async fn move_late(&mut self, context: &mut Context, zone: String) {
+        tokio::time::sleep(Duration::from_millis(3100)).await;
+        context.set_cron("strike", "0 0 1 1 *", &zone, Self::later().strike());
+    }
+
     fn strike(&mut self, context: &mut Context) {
         self.calls.push((context.now_ms(), 1 + context.missed_beats()));
     }
@@ -127,4 +133,22 @@ async fn the_beats_of_an_outage_are_counted_in_one_call() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     panic!("no call has stood for the outage");
+}
+
+#[actix_rt::test]
+async fn overdue_beats_fire_although_the_zone_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = serve_in(directory.path(), Modules::default().entity::<Clock>()).await;
+    let clocks = Entities::<Clock>::of(node.node()).unwrap();
+    clocks.at("a").set("* * * * * *".into(), "Asia/Tokyo".into()).within(PATIENCE).await.unwrap();
+    clocks.at("a").move_late("Europe/Berlin".into()).within(PATIENCE).await.unwrap();
+
+    for _ in 0..600 {
+        let (_, calls) = clocks.at("a").calls().within(PATIENCE).await.unwrap();
+        if calls.last().is_some_and(|(_, beats)| *beats >= 3) {
+            return node.stop().await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("the beats of three seconds have vanished");
 }

@@ -75,6 +75,12 @@ impl Club {
         sample
     }
 
+    #[route(allow = anybody)]
+    async fn ponder(&self, seconds: u32) -> u32 {
+        tokio::time::sleep(Duration::from_secs(seconds.into())).await;
+        seconds
+    }
+
     #[route(allow = is_staff)]
     fn cell(&self) -> Option<u8> {
         self.cells.get(&0)

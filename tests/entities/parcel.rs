@@ -85,12 +85,51 @@ impl Parcel {
     }
 }
 
+/// Starts an axum server in this process, on a runtime and with a tracer of its own, and returns its address. Its
+/// handler calls a parcel, and replies with the ids of its span.
+#[cfg(feature = "heavy-tests")]
+#[allow(clippy::unwrap_used)] // it is a part of a test
+async fn start_outside(parcels: Entities<Parcel>) -> String {
+    use opentelemetry::trace::{TraceContextExt, TracerProvider};
+    use tracing::Instrument;
+    use tracing_opentelemetry::OpenTelemetrySpanExt;
+    use tracing_subscriber::layer::SubscriberExt;
+
+    let handler = move || {
+        let calls = async move {
+            parcels.at("outside").weigh().await.unwrap();
+            parcels.at("outside").post("first".to_owned(), false).await.unwrap();
+            let ids = tracing::Span::current().context().span().span_context().clone();
+            format!("{} {}", ids.trace_id(), ids.span_id())
+        };
+        calls.instrument(tracing::info_span!("request"))
+    };
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    listener.set_nonblocking(true).unwrap();
+
+    std::thread::spawn(move || {
+        let tracer = opentelemetry_sdk::trace::SdkTracerProvider::builder().build().tracer("outside");
+        let subscriber =
+            tracing_subscriber::registry().with(tracing_opentelemetry::layer().with_tracer(tracer));
+        let _default = tracing::subscriber::set_default(subscriber);
+
+        let router = axum::Router::new().route("/", axum::routing::get(handler));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await })
+    });
+    address.to_string()
+}
+
 /// `LEDGER_LOGGER` adds a layer to the logger, or installs a subscriber in its place.
 pub(crate) fn add(modules: Modules) -> Modules {
     let modules = modules.entity::<Parcel>().effect(async |Print, _| {
         tracing::info!("a label is printed");
         Ok(())
     });
+    #[cfg(feature = "heavy-tests")]
+    let modules = modules.routes(|app| _ = app.route("/outside", web::post().to(start_outside)));
     match std::env::var("LEDGER_LOGGER").as_deref() {
         Ok("layer") => {
             modules.log_layer(tracing_subscriber::fmt::layer().json().with_writer(std::io::stderr))

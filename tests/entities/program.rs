@@ -1,9 +1,11 @@
 //! A node with the probe, the entities of `sized`, and accounts like those of examples/bank.rs whose withdrawals await.
 //!
 //! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
-//! `faulty`, `echo`, `club`, `board`, `trip`, `parcel`, `tickets` or `retyped`, or is `earlier-shop` or `present-shop`.
+//! `faulty`, `echo`, `club`, `board`, `trip`, `parcel`, `tickets`, `billing` or `retyped`, or is `earlier-shop` or
+//! `present-shop`.
 //! `LEDGER_RELEASE` is the version that the program states.
 
+mod billing;
 mod board;
 mod club;
 mod echo;
@@ -173,6 +175,8 @@ fn main() -> std::process::ExitCode {
         Ok("club") => club::add(modules),
         Ok(version @ ("first-tickets" | "second-tickets")) => tickets::add(modules, version),
         Ok(version @ ("retyped-before" | "retyped-after")) => retyped::add(modules, version),
+        Ok(billing::OLD) => billing::old::add(modules),
+        Ok(billing::NEW) => billing::new::add(modules),
         Ok("parcel") => parcel::add(modules),
         Ok("trip") => trip::add(modules),
         Ok("corrected-trip") => modules.entity::<trip::Corrected>(),

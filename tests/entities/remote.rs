@@ -167,3 +167,34 @@ async fn a_lost_answer_is_unknown_and_its_repeat_takes_effect_once() {
     }
     node.stop().await.unwrap();
 }
+
+#[actix_rt::test]
+async fn a_call_passes_the_trace_of_its_span_on() {
+    use opentelemetry::trace::{TraceContextExt, TracerProvider};
+    use tracing::Instrument;
+    use tracing_opentelemetry::OpenTelemetrySpanExt;
+    use tracing_subscriber::layer::SubscriberExt;
+
+    let tracer = opentelemetry_sdk::trace::SdkTracerProvider::builder().build().tracer("client");
+    let subscriber = tracing_subscriber::registry().with(tracing_opentelemetry::layer().with_tracer(tracer));
+    let _default = tracing::subscriber::set_default(subscriber);
+    let span = tracing::info_span!("request");
+    let ids = span.context().span().span_context().clone();
+
+    let listener = TcpListener::bind(own_address()).await.unwrap();
+    let call = purses_at(&[listener.local_addr().unwrap()]).at("ann").deposit(1);
+    let head = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        String::from_utf8(head).unwrap()
+    };
+    let head = tokio::select! {
+        biased;
+        head = head => head,
+        reply = call.instrument(span) => panic!("{reply:?}"),
+    };
+    assert!(head.contains(&format!("traceparent: 00-{}-{}-01", ids.trace_id(), ids.span_id())), "{head}");
+}

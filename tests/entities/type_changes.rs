@@ -154,7 +154,8 @@ fn assert_check_finds(side: usize, source: [&str; 2], failing: &[&Cell]) {
     let expected = BTreeSet::from_iter(failing.iter().map(|cell| cell.key.as_str()));
     assert!(found == expected, "it is wrong about {:?}: {report:#}", &found ^ &expected);
 
-    assert_eq!(report["warnings"], json!([]));
+    // The comparison with a running program, and with its indexes, names no key.
+    assert!(report["warnings"].as_array().unwrap().iter().all(|warning| warning["key"] == ""), "{report:#}");
     assert_eq!(report["safe"], failing.is_empty());
     assert_eq!(output.status.success(), failing.is_empty());
 }

@@ -330,6 +330,8 @@ const LAYERS: [(&str, &[&str]); 8] = [
             "service::history",
             "service::migrations",
             "service::archive",
+            "service::retire",
+            "service::program",
             "service::parts",
             "service::push",
             "service::routes",

@@ -110,6 +110,11 @@ test("calls keep their order while nodes fail", async () => {
   }
 });
 
+test("a read may take longer than the node's default deadline", async () => {
+  const club = await member("slow", "ann");
+  assert.equal(await club.ponder({ seconds: 11 }, { timeoutMs: 60_000 }), 11);
+});
+
 test("a timeout says what is known", async () => {
   const club = await member("u", "ann");
   nodes.forEach((node) => node.process.kill("SIGSTOP"));

@@ -57,6 +57,7 @@ fn check(sources: &Sources, json: bool, out: &mut dyn Write) -> Result<(), Confi
     let loaded = Settings::load(sources);
     let traces = ringwork_server::traces::check();
     let log = loaded.as_ref().map_or(Ok(()), |loaded| ringwork_server::logging::check(&loaded.settings.log));
+    let warnings = ringwork_server::traces::warnings();
     let is_valid = loaded.is_ok() && traces.is_ok() && log.is_ok();
 
     if json {
@@ -67,8 +68,9 @@ fn check(sources: &Sources, json: bool, out: &mut dyn Write) -> Result<(), Confi
             .chain(traces.clone().err())
             .chain(log.clone().err())
             .collect();
-        write_json(&json!({ "valid": is_valid, "problems": problems }), out)?;
+        write_json(&json!({ "valid": is_valid, "problems": problems, "warnings": warnings }), out)?;
     } else if is_valid {
+        warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
         writeln!(out, "the configuration is valid")?;
     }
     loaded?;

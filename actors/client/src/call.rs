@@ -3,9 +3,12 @@
 use crate::error::RemoteError;
 use crate::events::RemoteFollower;
 use crate::nodes::{self, DEFAULT_WITHIN, Failure, Miss, Remote, wrong};
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{RequestBuilder, StatusCode, Url};
-use ringwork_entity::generated::internal::has_non_finite_number;
+use ringwork_entity::entities::traceparent;
+use ringwork_entity::generated::internal::{
+    DEFAULTS_HEADER, has_non_finite_number, header_of_defaults, outer_traceparent, without_last_default,
+};
 use ringwork_entity::generated::{Entity, Message, Target};
 use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
@@ -68,9 +71,15 @@ struct Prepared {
     method: &'static str,
     /// A JSON object.
     arguments: String,
+    /// Leaves out the last argument that has its default value.
+    shortened: fn(&str) -> Option<String>,
     has_arguments: bool,
     writes: bool,
     returns_result: bool,
+    find_defaults: fn(&str) -> String,
+    /// It is set if the caller has chosen the idempotency key, which another version of its program may use, too.
+    defaults: Option<String>,
+    traceparent: Option<String>,
 }
 
 impl Target for RemoteKey {
@@ -82,9 +91,13 @@ impl Target for RemoteKey {
             entity: M::Entity::NAME,
             method: M::NAME,
             arguments,
+            shortened: without_last_default::<M>,
             has_arguments: M::ARGUMENT_NAMES.is_none_or(|names| !names.is_empty()),
             writes: M::WRITES,
             returns_result: M::returns_result(),
+            find_defaults: header_of_defaults::<M>,
+            defaults: None,
+            traceparent: None,
         });
         RemoteCall { prepared, idempotency_key: None, within: DEFAULT_WITHIN, replying: None }
     }
@@ -97,7 +110,10 @@ impl Prepared {
 
         let client = &self.to.remote.client;
         if self.writes {
-            let request = client.post(url).header(CONTENT_TYPE, "application/json");
+            let mut request = self.traced(client.post(url)).header(CONTENT_TYPE, "application/json");
+            if let Some(defaults) = &self.defaults {
+                request = request.header(DEFAULTS_HEADER, defaults);
+            }
             return Ok(request.header("idempotency-key", idempotency_key).body(self.arguments.clone()));
         }
 
@@ -109,7 +125,39 @@ impl Prepared {
                 format!("the arguments of a read are in its URL, which has up to {URL_BYTES_MAX} bytes");
             return Err(Miss::Final(wrong(why)));
         }
-        Ok(client.get(url))
+        Ok(self.traced(client.get(url)))
+    }
+
+    fn traced(&self, request: RequestBuilder) -> RequestBuilder {
+        match self.traceparent.as_deref().and_then(|header| HeaderValue::from_str(header.trim()).ok()) {
+            Some(header) => request.header("traceparent", header),
+            None => request,
+        }
+    }
+
+    /// If no node knows an argument, the client may be newer than all of them. One with its default can be left out.
+    async fn repeat(&mut self, idempotency_key: &str, within: Duration) -> Result<Vec<u8>, Failure> {
+        let deadline = nodes::now() + within.min(nodes::WITHIN_MAX);
+        let mut left = within;
+        loop {
+            let answered = self.repeat_as_it_is(idempotency_key, left).await;
+            let Err(Failure { error: RemoteError::Rejected { code, .. }, may_have_run: false }) = &answered
+            else {
+                return answered;
+            };
+
+            // A node may have another default for an argument that it knows, so they go one by one, the newest first.
+            left = deadline.saturating_duration_since(nodes::now());
+            match (self.shortened)(&self.arguments) {
+                Some(shorter) if code == "bad-body" && !left.is_zero() => self.arguments = shorter,
+                _ => return answered,
+            }
+        }
+    }
+
+    async fn repeat_as_it_is(&self, idempotency_key: &str, within: Duration) -> Result<Vec<u8>, Failure> {
+        let attempt = |node: Url, within| self.attempt(self.request(&node, idempotency_key, within));
+        self.to.remote.repeat(within, attempt).await
     }
 
     /// Returns the JSON of the method's reply, with the `Ok` or `Err` that its route leaves out.
@@ -131,18 +179,19 @@ impl Prepared {
     }
 
     async fn send<R: DeserializeOwned>(
-        self,
+        mut self,
         given: Option<String>,
         within: Duration,
     ) -> Result<R, RemoteError> {
+        self.defaults = given.is_some().then(|| (self.find_defaults)(&self.arguments));
+        self.traceparent = self.traceparent.or_else(traceparent).or_else(outer_traceparent);
+
         let idempotency_key = given.map_or_else(new_idempotency_key, Ok)?;
         if idempotency_key.trim() != idempotency_key {
             return Err(wrong("HTTP would drop the spaces around this idempotency key"));
         }
 
-        let attempt = |node: Url, within| self.attempt(self.request(&node, &idempotency_key, within));
-        let answered = self.to.remote.repeat(within, attempt).await;
-
+        let answered = self.repeat(&idempotency_key, within).await;
         let reply = answered.and_then(|json| {
             serde_json::from_slice(&json).map_err(|error| Failure {
                 error: wrong(format!("the reply cannot be read; has its type changed? {error}")),
@@ -182,6 +231,16 @@ impl<R> RemoteCall<R> {
     /// For 24 hours, a write to this key with the same one does not run, and gets the first one's reply.
     pub fn once(self, idempotency_key: impl Into<String>) -> Self {
         Self { idempotency_key: Some(idempotency_key.into()), ..self }
+    }
+
+    /// Continues the trace that this value of the header `traceparent` names. An invalid one counts as none.
+    ///
+    /// With the feature `otel`, a call within a span of `tracing-opentelemetry` continues that trace by itself.
+    pub fn traceparent(mut self, header: &str) -> Self {
+        if let Ok(prepared) = &mut self.prepared {
+            prepared.traceparent = Some(header.to_owned());
+        }
+        self
     }
 
     /// Sets the deadline for all attempts together: 30 seconds by default, and up to 12 hours.

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// It is long enough for the election of a new leader, and for the restart of a single node.
 pub(crate) const DEFAULT_WITHIN: Duration = Duration::from_secs(30);
 /// A node keeps an idempotency key for twice as long.
-const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
+pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
 
 /// A node may hang, or the method may be slow. So after this time the next node is asked as well, and the earlier
 /// attempt goes on. The time doubles with each such hedged attempt.

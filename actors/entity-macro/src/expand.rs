@@ -128,6 +128,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
     let (takes_context, allow) = (method.takes_context, visitors::allow(method.guard.as_ref(), state));
     let wait = is_async.then(|| quote!(.await));
     let argument_names = idents.iter().map(|ident| ident.unraw().to_string());
+    let required_names = arguments.iter().filter(|it| it.is_required).map(|it| it.ident.unraw().to_string());
     let route = method.permission.as_ref().map(|verb| route(&format!("{}.{verb}", entity.name), method));
 
     quote! {
@@ -149,6 +150,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 const TAKES_CONTEXT: bool = #takes_context;
                 const ARGUMENT_NAMES: ::core::option::Option<&'static [&'static str]> =
                     ::core::option::Option::Some(&[#(#argument_names),*]);
+                const REQUIRED_NAMES: &'static [&'static str] = &[#(#required_names),*];
 
                 #[inline]
                 fn apply(

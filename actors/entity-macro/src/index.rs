@@ -75,8 +75,8 @@ pub(crate) fn parse(attribute: &Attribute, function: &ImplItemFn) -> Result<Inde
 }
 
 impl Index {
-    /// The body of the function that returns the hash of the definition.
-    fn definition(&self, entity: &Entity) -> TokenStream {
+    /// The bodies of the functions that return the hash of the definition, and those of the earlier ones.
+    fn definitions(&self, entity: &Entity) -> [TokenStream; 2] {
         let version = self.version;
         // The compiler's spacing is not part of the type.
         let term = self.term.to_token_stream().to_string().replace(char::is_whitespace, "");
@@ -86,20 +86,27 @@ impl Index {
 
         let kind = &self.term;
         let define = quote_spanned!(kind.span()=> __ringwork::internal::Index::define::<#kind>);
-        quote! {
+        let present = quote! {
             static DEFINITION: ::std::sync::OnceLock<u32> = ::std::sync::OnceLock::new();
             *DEFINITION.get_or_init(|| #define(#versions, #term))
-        }
+        };
+
+        let define = quote_spanned!(kind.span()=> __ringwork::internal::Index::define_earlier::<#kind>);
+        let earlier = quote! {
+            static EARLIER: ::std::sync::OnceLock<::std::vec::Vec<u32>> = ::std::sync::OnceLock::new();
+            EARLIER.get_or_init(|| #define(#versions, #term))
+        };
+        [present, earlier]
     }
 
-    fn definition_function(&self) -> Ident {
-        quote::format_ident!("__{}_definition", self.ident.unraw())
+    fn definition_functions(&self) -> [Ident; 2] {
+        ["definition", "earlier"].map(|what| quote::format_ident!("__{}_{what}", self.ident.unraw()))
     }
 
     fn described(&self) -> TokenStream {
         let name = self.ident.unraw().to_string();
-        let definition = self.definition_function();
-        quote!(__ringwork::internal::Index::new(#name, #definition))
+        let [definition, earlier] = self.definition_functions();
+        quote!(__ringwork::internal::Index::new(#name, #definition).continuing(#earlier))
     }
 
     fn fields(&self) -> Vec<&Type> {
@@ -111,9 +118,12 @@ impl Index {
 pub(crate) fn definitions(entity: &Entity) -> TokenStream {
     let function = |index: &Index| {
         let conditions = &index.conditions;
-        let name = index.definition_function();
-        let body = index.definition(entity);
-        quote!(#(#conditions)* fn #name() -> u32 { #body })
+        let [present, earlier] = index.definition_functions();
+        let [present_body, earlier_body] = index.definitions(entity);
+        quote! {
+            #(#conditions)* fn #present() -> u32 { #present_body }
+            #(#conditions)* fn #earlier() -> &'static [u32] { #earlier_body }
+        }
     };
     entity.indexes.iter().map(function).collect()
 }

@@ -229,10 +229,13 @@ async function callMethod() {
 
 keyOpeners.find = async (module) => {
   entityNames ??= get("/admin/entities").then((status) => status.entities, () => ((entityNames = null), []));
-  if (!(await entityNames).includes(module)) return null;
+  const names = await entityNames;
+  if (!names.includes(module)) return null;
 
   return (key) => {
     location.hash = "#entities";
+    offer("entities-search", "entity", names);
+    field("entities-search", "entity").value = module;
     showEntityKeys();
     attempt("#entities-error", () => showEntityKey(module, key));
   };

@@ -22,6 +22,7 @@ pub mod internal {
     pub use crate::call::api::client::Entities;
     pub use crate::call::api::collection::Collection;
     pub use crate::call::api::collection::scope::Converting;
+    pub use crate::call::api::defaults::{header_of_defaults, without_last_default};
     pub use crate::call::api::entity::{ElementConversion, Index};
     pub use crate::call::api::entity::{OwnKey, RunCall};
     pub use crate::call::api::flow::{Ending, Flow, Start, Workflow};
@@ -33,11 +34,12 @@ pub mod internal {
     pub use crate::call::wire::fields::Fields;
     pub use crate::error::EntityError;
     pub use crate::service::catalog::OpenEntity;
-    pub use crate::service::routes::Registered;
     pub use crate::service::routes::index::{IndexRoute, TermField};
+    pub use crate::service::routes::{DEFAULTS_HEADER, Registered};
     pub use ringwork_core::module::entries::decode;
     pub use ringwork_core::wire::WireError;
     pub use ringwork_server::modules::{DeclaringCrate, HasSockets};
+    pub use ringwork_server::traces::outer_traceparent;
 }
 
 /// The dashboard has this view if the program has an entity.

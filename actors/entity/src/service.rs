@@ -1,7 +1,8 @@
 //! Entities as part of a program: routes, commands and registration.
 //!
 //! Each module imports only from those before it: [`admin`], [`runs`], [`history`], [`migrations`], [`archive`],
-//! [`parts`], [`push`], [`routes`], [`catalog`], [`typescript`], [`socket`], [`commands`], [`registration`].
+//! [`retire`], [`program`], [`parts`], [`push`], [`routes`], [`catalog`], [`typescript`], [`socket`], [`commands`],
+//! [`registration`].
 
 pub(crate) mod admin;
 pub(crate) mod archive;
@@ -10,8 +11,10 @@ pub(crate) mod commands;
 pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod parts;
+pub(crate) mod program;
 pub(crate) mod push;
 pub(crate) mod registration;
+pub(crate) mod retire;
 pub(crate) mod routes;
 pub(crate) mod runs;
 pub(crate) mod socket;

@@ -7,6 +7,7 @@ pub mod effects;
 pub mod lifeline;
 pub mod outgoing;
 pub mod progress;
+pub(crate) mod proxy;
 pub mod source;
 pub mod table;
 pub(crate) mod whole_body;

@@ -62,6 +62,7 @@ fn no_decision_depends_on_the_wording_of_an_error() {
         "actors/core/src/reason.rs",
         "actors/backup/src/storage/s3.rs",
         "actors/store/src/engine/engine_log.rs",
+        "actors/entity/src/call/api/state/renamed.rs",
         "actors/entity/src/service/socket/operation.rs",
         "actors/sim",
     ];

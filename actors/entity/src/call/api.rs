@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod collection;
 pub(crate) mod context;
+pub(crate) mod defaults;
 pub(crate) mod entity;
 pub(crate) mod flow;
 pub(crate) mod following;
@@ -11,6 +12,7 @@ pub(crate) mod inspect;
 pub(crate) mod method;
 pub(crate) mod migration;
 pub(crate) mod query;
+pub(crate) mod samples;
 pub(crate) mod state;
 #[cfg(feature = "simulation")]
 pub(crate) mod trace;

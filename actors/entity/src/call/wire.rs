@@ -6,3 +6,4 @@ pub(crate) mod fields;
 pub(crate) mod growth;
 pub(crate) mod protocol;
 pub(crate) mod requests;
+pub(crate) mod variants;

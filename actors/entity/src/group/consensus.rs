@@ -12,7 +12,7 @@ use crate::group::node_state::NodeState;
 use crate::group::scan::SharedScan;
 use crate::group::worker::{Change, Event, GroupWorker, Stored};
 use crate::store::disk::GroupId;
-use crate::store::rows;
+use crate::store::indexes;
 use futures_util::future::BoxFuture;
 pub(crate) use opening::Registry;
 use ringwork_core::ids::NodeId;
@@ -157,7 +157,8 @@ impl Consensus {
             Request::ReadSnapshot { id, group, from, bytes } => {
                 let rows = locked(snapshots).get(&id).and_then(|snapshot| snapshot.rows.get(&group).cloned());
                 let Some(rows) = rows else { return reply.send(Err(Fault::NotLeader)) };
-                let read = move || ReadSnapshot::answer(&rows.page(&rows::backed_up(from.0), bytes)?);
+                let read =
+                    move || ReadSnapshot::answer(&rows.page(&indexes::rows_of_snapshot(from.0), bytes)?);
                 let _ = node.spawner.on_pool(move || reply.send(read()));
             }
         }

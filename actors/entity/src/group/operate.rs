@@ -7,5 +7,6 @@ pub(crate) mod indexes;
 pub(crate) mod keys;
 pub(crate) mod migrations;
 pub(crate) mod outbox;
+pub(crate) mod retire;
 pub(crate) mod standby;
 pub(crate) mod status;

@@ -8,7 +8,7 @@ use crate::error::EntityError;
 use crate::group::consensus::Consensus;
 use crate::group::node_state::NodeState;
 use crate::group::operate::backup;
-use crate::group::operate::indexes::{self, EntityIndex};
+use crate::group::operate::indexes::{self, EntityIndex, StoredIndex};
 use crate::group::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX, LargeKey};
 use crate::group::operate::migrations::{self, Migration};
 use crate::group::operate::status::{self, EntityGroup, RecoveredGroup};
@@ -49,6 +49,7 @@ pub(crate) const REINDEX: &str = "/admin/entities/reindex";
 pub(crate) const KEYS: &str = "/admin/backup/entities/keys";
 pub(crate) const ELEMENTS: &str = "/admin/backup/entities/elements";
 pub(crate) const LARGEST: &str = "/admin/backup/entities/largest";
+pub(crate) const INDEXES: &str = "/admin/backup/entities/indexes";
 const SNAPSHOT: &str = "/admin/backup/entities";
 const RELEASE: &str = "/admin/backup/entities/release";
 const RESTORE: &str = "/admin/restore/entities";
@@ -71,6 +72,16 @@ pub(crate) struct EntityStatus {
     pub(crate) lags: Lags,
     /// Why there are no groups yet.
     pub(crate) waits_for: Option<String>,
+}
+
+/// What the check before a deploy compares a program's indexes with.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct StoredIndexes {
+    /// The number of all groups.
+    pub(crate) groups: usize,
+    pub(crate) indexes: Vec<StoredIndex>,
+    /// Whether all members can send the terms of keys with a snapshot.
+    pub(crate) has_terms: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -96,6 +107,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
         .service(only_get(KEY, web::get().to(show_key)))
         .service(only_get(ELEMENTS, web::get().to(list_elements)))
         .service(only_get(LARGEST, web::get().to(list_largest)))
+        .service(only_get(INDEXES, web::get().to(list_indexes)))
         .service(only_post(REINDEX, web::post().to(reindex)))
         .service(only_post(SET_KEY, web::post().to(set_key)))
         .service(only_post(DELETE_KEY, web::post().to(delete_key)))
@@ -131,6 +143,8 @@ pub(crate) fn describe(api: &mut Api) {
         .answers::<ElementPage>(200);
     api.route(&format!("GET {LARGEST}"), "The keys with the largest collections")
         .answers::<Vec<LargeKey>>(200);
+    api.route(&format!("GET {INDEXES}"), "The definitions under which the indexes are stored")
+        .answers::<StoredIndexes>(200);
     api.route(&format!("POST {REINDEX}"), "Rebuilds the indexes of an entity")
         .needs("entity", entity(), "Its name")
         .answers::<Value>(200);
@@ -304,6 +318,21 @@ async fn list_largest(state: Data<AppState>, request: HttpRequest) -> Result<Jso
         }
     }
     Ok(Json(found))
+}
+
+async fn list_indexes(state: Data<AppState>, request: HttpRequest) -> Result<Json<StoredIndexes>, Problem> {
+    Query::parse_only(&request, &[])?;
+    let consensus = consensus(&state)?;
+    let indexes = match consensus.is_unused() {
+        true => Vec::new(),
+        false => indexes::stored(&consensus.local).await.map_err(of_a_read)?,
+    };
+    let caller = &consensus.local.caller;
+    Ok(Json(StoredIndexes {
+        groups: caller.likely_layout().count,
+        indexes,
+        has_terms: caller.knows_rollouts(),
+    }))
 }
 
 async fn reindex(

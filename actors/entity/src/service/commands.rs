@@ -4,14 +4,16 @@ mod call;
 mod history;
 mod migrations;
 mod repair;
+mod retire;
 mod runs;
 
 use crate::call::api::inspect::ElementPage;
-use crate::group::operate::keys::{EntityKeys, KEYS_MAX, LargeKey};
+use crate::group::operate::keys::{EntityKeys, KEYS_MAX, KeyTimer, LargeKey};
 use crate::group::operate::status::RecoveredGroup;
 use crate::service::admin::{self, EntityStatus};
 use crate::service::parts::check;
 use repair::{ElementArguments, RepairArguments, given_json, repair, repair_element};
+use ringwork_backup::times::time;
 use ringwork_server::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
@@ -77,6 +79,9 @@ enum Command {
     },
     /// Deletes the state, the runs and the timers of a key, also of an entity that the program does not have
     Delete(RepairArguments),
+    /// Cancels many timers or waiting messages, or deletes many keys
+    #[command(after_help = retire::HELP)]
+    Retire(retire::RetireArguments),
     /// Replaces one element of a collection, also one that the program cannot read
     SetElement {
         #[command(flatten)]
@@ -154,6 +159,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
             repair(arguments, Some(given_json("state", &state)?), output).await
         }
         Command::Delete(arguments) => repair(arguments, None, output).await,
+        Command::Retire(arguments) => retire::run(arguments, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
         Command::Typescript { directory } => crate::service::typescript::write(&directory, output),
         Command::History(arguments) => history::show(arguments, output).await,
@@ -177,12 +183,24 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
                 return write_line(output, &json_line(&shown));
             }
 
-            for (name, value) in shown.as_object().into_iter().flatten().filter(|(name, _)| *name != "runs") {
+            let fields = shown.as_object().into_iter().flatten();
+            for (name, value) in fields.filter(|(name, _)| !["runs", "schedule"].contains(&name.as_str())) {
                 write_line(output, &format!("{name:<13} {}", json_line(value)))?;
             }
+            shown.get("schedule").map_or(Ok(()), |all| show_timers(understood(all.clone())?, output))?;
             shown.get("runs").map_or(Ok(()), |all| runs::show(understood(all.clone())?, output))
         }
     }
+}
+
+fn show_timers(timers: Vec<KeyTimer>, output: &mut dyn Write) -> Result<(), CliError> {
+    for KeyTimer { name, method, due_ms, repeats, error } in timers {
+        let next = due_ms.map_or("has been given up".to_owned(), |ms| format!("is due at {}", time(ms)));
+        let repeats = repeats.map(|how| format!(", and repeats {how}")).unwrap_or_default();
+        let error = error.map(|why| format!("; it has failed: {why}")).unwrap_or_default();
+        write_line(output, &printable(&format!("timer {name:?} calls {method}: it {next}{repeats}{error}")))?;
+    }
+    Ok(())
 }
 
 async fn close(closes: bool, node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {

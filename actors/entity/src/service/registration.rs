@@ -3,6 +3,7 @@
 use crate::call::api::client::Entities;
 use crate::call::api::entity::Entity;
 use crate::call::api::method::{Kind, Method};
+use crate::call::api::samples::Sampled;
 use crate::error::EntityError;
 use crate::group::consensus::{Consensus, Registry};
 use crate::group::operate::status;
@@ -60,6 +61,7 @@ pub(crate) fn kind_of<E: Registered>() -> Kind {
         migrate: Method::migrate::<E>(),
         repair_element: Method::repair_element::<E>(),
         examine: crate::call::api::method::maintenance::examine::<E>,
+        state_type: const { &Sampled::of::<E::State>() },
         presence: E::PRESENCE,
         workflows: E::WORKFLOWS,
         type_id: TypeId::of::<E>(),
@@ -102,6 +104,8 @@ fn with_operations(modules: Modules) -> Modules {
         .routes(runs::routes)
         .routes(super::history::routes)
         .routes(super::migrations::routes)
+        .routes(super::retire::routes)
+        .routes(super::program::routes)
         .routes(archive::routes)
         .named_command(
             "entities",

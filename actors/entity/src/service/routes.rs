@@ -4,6 +4,7 @@ pub(crate) mod index;
 pub(crate) mod plain;
 
 use crate::call::api::client::{Entities, Key, Request, WITHIN_MAX};
+use crate::call::api::defaults::Path;
 use crate::call::api::entity::Entity;
 use crate::call::api::flow::Workflow;
 use crate::call::api::method::{Allow, Handle, Method, TellPresence};
@@ -35,7 +36,10 @@ use std::time::Duration;
 const TIMEOUT: &str = "timeout";
 /// The parameter of a read that has all arguments as one JSON object. No argument can have this name.
 const AS_JSON: &str = "$json";
-const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
+/// The Rust client names the fields that have their defaults, as in `[["line", "is_gift"]]`. Another version of its
+/// program may repeat the call without them.
+pub const DEFAULTS_HEADER: &str = "ringwork-defaults";
+pub(super) const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
 
 pub(crate) type Schema = fn(&mut SchemaGenerator) -> Value;
 
@@ -385,18 +389,26 @@ async fn call<M: Routed>(
         .by(user.name())
         .by_guest(guest.as_ref())
         .within(within);
-    carry_out::<M>(call, input::idempotency_key(&request)?, &body).await.map(response)
+    let typed = request.headers().get(DEFAULTS_HEADER).map(|paths| serde_json::from_slice(paths.as_bytes()));
+    let typed = typed.transpose().map_err(|_| {
+        Problem::bad_request(
+            "bad-parameter",
+            format!("{DEFAULTS_HEADER} is a list of lists of names in JSON"),
+        )
+    })?;
+    carry_out::<M>(call, input::idempotency_key(&request)?, typed, &body).await.map(response)
 }
 
 /// Returns the reply as JSON.
 async fn carry_out<M: Routed>(
     mut call: Request<M::Reply>,
     idempotency_key: Option<String>,
+    typed: Option<Vec<Path>>,
     body: &[u8],
 ) -> Result<Vec<u8>, Problem> {
     if let Some(idempotency_key) = idempotency_key {
         let written = serde_json::from_slice(input::without_bom(body)).unwrap_or_else(|_| json!({}));
-        call = call.once_as_written(idempotency_key, written);
+        call = call.once_as_written(idempotency_key, written, typed);
     }
     let reply = call
         .reply()
@@ -409,11 +421,18 @@ async fn carry_out<M: Routed>(
 
 /// Adds the routes of an entity to `/openapi.json`.
 pub fn describe<E: Registered>(api: &mut Api) {
+    // A library crate can have entities that this program does not host.
+    if !super::parts::is_registered(std::any::TypeId::of::<E>()) {
+        return;
+    }
+
     admin::describe(api);
     crate::service::runs::describe(api);
     crate::service::history::describe(api);
     crate::service::migrations::describe(api);
     crate::service::archive::describe(api);
+    crate::service::retire::describe(api);
+    crate::service::program::describe(api);
     E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     E::INDEX_ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     if E::HAS_EVENTS_ROUTE {

@@ -7,8 +7,10 @@ use crate::store::rows::{JOB, LATER_KINDS};
 use bytes::Bytes;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
+use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, stored};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// The next time of a repeating timer. Failed attempts move the time of its job, but not this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -39,6 +41,15 @@ impl Beat {
 pub(crate) enum Repeat {
     Interval(Beat),
     Calendar(Box<CalendarBeat>),
+    Overdue(Box<Overdue>),
+}
+
+/// The beats that were overdue when a timer got another schedule. They get one call, and then that schedule goes on.
+#[derive(Clone)]
+pub(crate) struct Overdue {
+    due_ms: u64,
+    beats: u64,
+    then: Repeat,
 }
 
 impl Repeat {
@@ -46,6 +57,26 @@ impl Repeat {
         match self {
             Self::Interval(beat) => beat.due_ms,
             Self::Calendar(beat) => beat.due_ms,
+            Self::Overdue(overdue) => overdue.due_ms,
+        }
+    }
+
+    /// The beats of this schedule that are overdue, followed by another schedule.
+    pub(crate) fn followed_by(&self, then: Self, now_ms: u64) -> Self {
+        debug_assert!(self.due_ms() <= now_ms && !matches!(then, Self::Overdue(_)));
+        // A program that cannot compute this schedule must still be able to replace it.
+        let beats = self.pass(now_ms).map_or(1, |(beats, _)| beats);
+        Self::Overdue(Box::new(Overdue { due_ms: self.due_ms(), beats, then }))
+    }
+
+    /// For operators, such as `every 1h`.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::Interval(beat) => {
+                format!("every {}", humantime::format_duration(Duration::from_millis(beat.period_ms)))
+            }
+            Self::Calendar(beat) => format!("at {:?} in {}", beat.pattern, beat.zone),
+            Self::Overdue(overdue) => overdue.then.describe(),
         }
     }
 
@@ -60,6 +91,13 @@ impl Repeat {
                 let (beats, next) = beat.pass(now_ms).map_err(EntityError::Failed)?;
                 Ok((beats, Self::Calendar(Box::new(next))))
             }
+            Self::Overdue(overdue) if now_ms < overdue.then.due_ms() => {
+                Ok((overdue.beats, overdue.then.clone()))
+            }
+            Self::Overdue(overdue) => {
+                let (beats, next) = overdue.then.pass(now_ms)?;
+                Ok((beats.saturating_add(overdue.beats), next))
+            }
         }
     }
 
@@ -72,6 +110,7 @@ impl Repeat {
                 let is_near = || wanted.pass(0).is_ok_and(|(_, after)| stored.due_ms <= after.due_ms);
                 stored.pattern == wanted.pattern && stored.zone == wanted.zone && is_near()
             }
+            (Self::Overdue(stored), _) => stored.then.continues(wanted, first_ms, now_ms),
             _ => false,
         }
     }
@@ -96,6 +135,14 @@ impl Wire for ByCalendar {
     const VERSION: u16 = 3;
 }
 
+/// The time and the number of the overdue beats, and the row as it would be without them.
+#[derive(Serialize, Deserialize)]
+struct Rescheduled(u64, u64, Blob);
+
+impl Wire for Rescheduled {
+    const VERSION: u16 = 4;
+}
+
 /// The value of a job's row.
 pub(crate) struct StoredJob {
     pub(crate) job: Job,
@@ -104,6 +151,16 @@ pub(crate) struct StoredJob {
 
 impl StoredJob {
     pub(crate) fn parse(value: &[u8]) -> Result<Self, EntityError> {
+        if value.first().is_none_or(|version| u16::from(*version) != Rescheduled::VERSION) {
+            return Self::parse_schedule(value);
+        }
+
+        let Rescheduled(due_ms, beats, rest) = parse(value)?;
+        let Self { job, beat } = Self::parse_schedule(&rest)?;
+        Ok(Self { job, beat: beat.map(|then| Repeat::Overdue(Box::new(Overdue { due_ms, beats, then }))) })
+    }
+
+    fn parse_schedule(value: &[u8]) -> Result<Self, EntityError> {
         let (job, beat) = match value.first().map(|version| u16::from(*version)) {
             Some(Single::VERSION) => parse(value).map(|Single(job)| (job, None)),
             Some(ByCalendar::VERSION) => {
@@ -120,6 +177,11 @@ impl StoredJob {
             None => stored(&Single(self.job))?.into(),
             Some(Repeat::Interval(beat)) => stored(&Repeating(self.job, beat))?.into(),
             Some(Repeat::Calendar(beat)) => stored(&ByCalendar(self.job, beat))?.into(),
+            Some(Repeat::Overdue(overdue)) => {
+                let Overdue { due_ms, beats, then } = *overdue;
+                let rest = Self { job: self.job, beat: Some(then) }.encode()?;
+                stored(&Rescheduled(due_ms, beats, Blob(rest)))?.into()
+            }
         })
     }
 }

@@ -32,6 +32,10 @@ pub(crate) const HISTORY_FEATURE: &str = "entity-history";
 /// The feature of calendar timers. Only a program that can compute their times has it.
 pub(crate) const CALENDAR_FEATURE: &str = "entity-calendar";
 
+/// The feature of overdue ticks that outlast their schedule, of digests without default arguments, and of the index
+/// terms in a snapshot.
+pub(crate) const ROLLOUTS_FEATURE: &str = "entity-rollouts";
+
 /// The feature of [`Locations`]. Nodes with and without it would move a group back and forth.
 pub(crate) const LOCATIONS_FEATURE: &str = "entity-locations";
 

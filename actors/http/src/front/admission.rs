@@ -201,7 +201,7 @@ pub async fn admit(
     // Probes, scrapes and the dashboard would crowd the traces of the application out.
     let span = match open || login.is_err() {
         true => RequestSpan::untraced(id),
-        false => RequestSpan::of_headers(id, request.headers().into()),
+        false => RequestSpan::of_headers(id, request.headers().into(), exchange.as_deref()),
     };
 
     // Browsers send CORS preflight requests without credentials.
@@ -281,7 +281,7 @@ pub async fn admit(
         audit::log(&state, head, status);
     }
 
-    span.end(method.as_str(), || head.match_pattern(), status);
+    span.end(method.as_str(), || head.match_pattern(), head.path(), status);
     log_answer(id, &method, head.path(), status, response.headers().get(OUTCOME));
     Ok(response)
 }
@@ -326,7 +326,7 @@ impl<'a> PlainAdmission<'a> {
         let admitted = || Self {
             state,
             begun: state.core.clock.moment(),
-            span: RequestSpan::of_headers(state.core.next_request(), request.headers),
+            span: RequestSpan::of_headers(state.core.next_request(), request.headers, Some(exchange)),
             sending: Sending::of(&state.door),
             _permit,
         };
@@ -355,7 +355,7 @@ impl<'a> PlainAdmission<'a> {
         let outcome = outcome_with(status, || said.is_some_and(|value| value == "unknown"));
         let took = state.core.clock.moment().saturating_sub(self.begun);
         state.modules.traffic.note_other(routes.module(), request.method.as_str(), outcome, took);
-        self.span.end(request.method.as_str(), || Some(routes.route(request)), status);
+        self.span.end(request.method.as_str(), || Some(routes.route(request)), request.path, status);
         log_answer(id, &request.method, request.path, status, said);
         self.sending
     }

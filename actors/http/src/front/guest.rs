@@ -30,14 +30,21 @@ const RECHECK_EVERY: Duration = Duration::from_secs(300);
 pub struct Peer {
     address: Option<IpAddr>,
     is_private: bool,
+    is_encrypted: bool,
 }
 
 impl Peer {
     /// That of a request.
     pub fn of(state: &AppState, request: &HttpRequest) -> Self {
-        let is_private =
-            Exchange::of(request).is_some_and(|it| it.client().is_encrypted.get() || it.client().is_local);
-        Self { address: state.security.client_address(request), is_private }
+        let exchange = Exchange::of(request);
+        let is_encrypted = exchange.as_ref().is_some_and(|it| it.client().is_encrypted.get());
+        let is_private = is_encrypted || exchange.is_some_and(|it| it.client().is_local);
+        Self { address: state.security.client_address(request), is_private, is_encrypted }
+    }
+
+    /// Whether its connection has TLS.
+    pub fn is_encrypted(self) -> bool {
+        self.is_encrypted
     }
 
     fn check(self, security: &Security) -> Result<(), Problem> {

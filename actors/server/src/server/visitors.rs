@@ -1,9 +1,11 @@
 //! Sets up a node's visitors, and keeps the keys of their identity provider current.
 
 use crate::command::outgoing::install_crypto_provider;
+use crate::command::proxy::{self, Proxy};
 use crate::command::source;
 use crate::settings::visitors::{ProviderSettings, VisitorSettings, check_url};
 use crate::settings::{Engine, Settings};
+use actix_web::dev::fn_service;
 use actix_web::web;
 use encoding_rs_io::DecodeReaderBytes;
 use ringwork_http::front::AppState;
@@ -121,8 +123,10 @@ impl Source {
                 let encryption =
                     certificates::for_client_that_trusts(rustls_native_certs::load_native_certs().certs);
                 install_crypto_provider();
-                let connector =
-                    awc::Connector::new().rustls_0_23(encryption.map_err(|error| error.to_string())?);
+                let proxy = Proxy::from_environment();
+                let connector = awc::Connector::new()
+                    .connector(fn_service(move |to| proxy::connect(proxy.clone(), to)))
+                    .rustls_0_23(encryption.map_err(|error| error.to_string())?);
                 let agent = ("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION")));
                 awc::Client::builder()
                     .connector(connector)

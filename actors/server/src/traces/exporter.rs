@@ -1,11 +1,13 @@
 //! Sends spans to a receiver with OTLP over HTTP. The library's batch processor has a bounded queue and a thread of its
 //! own, and drops a span if the queue is full. So a receiver that hangs delays no call.
 
-use super::{ENDED, EXPORTED, option, pairs, variable};
-use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
-use opentelemetry::{InstrumentationScope, KeyValue};
+use super::{ENDED, EXPORTED, Wanted, option, pairs, variable};
+use opentelemetry::trace::{
+    SpanContext, SpanId, SpanKind, Status, TraceContextExt, TraceFlags, TraceId, TraceState,
+};
+use opentelemetry::{Context, InstrumentationScope, KeyValue};
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
-use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
+use opentelemetry_otlp::{Protocol, WithExportConfig, WithHttpConfig};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
@@ -14,7 +16,7 @@ use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanExporter, SpanP
 use prost::Message;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_net::certificates;
-use ringwork_platform::spans::{self, Attribute, Sampling, Span};
+use ringwork_platform::spans::{self, Attribute, Span};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::error::Error;
@@ -24,7 +26,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The library needs some limit. This is the longest one that the specification lets a variable name.
+const UNLIMITED_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 /// A receiver that hangs must not keep a node from stopping.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 
@@ -92,13 +95,9 @@ fn trusted_certificates() -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// The library reads the endpoint, the headers and the compression from their variables by itself.
-fn exporter() -> Result<Counting, String> {
-    let timeout = match option(variable, "TIMEOUT").map(|text| text.parse()) {
-        None => DEFAULT_TIMEOUT,
-        Some(Ok(ms @ 1..)) => Duration::from_millis(ms),
-        Some(_) => return Err("OTEL_EXPORTER_OTLP_TIMEOUT takes milliseconds, such as 10000".to_owned()),
-    };
+/// The library reads the headers and the compression from their variables by itself.
+fn build(wanted: &Wanted) -> Result<Counting, String> {
+    let timeout = wanted.timeout.unwrap_or(UNLIMITED_TIMEOUT);
     let encryption = certificates::for_client_that_trusts(trusted_certificates()?);
     let encryption = Arc::unwrap_or_clone(encryption.map_err(|error| error.to_string())?);
 
@@ -107,10 +106,32 @@ fn exporter() -> Result<Counting, String> {
     let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
     builder
         .with_http_client(Client(client))
+        .with_protocol(Protocol::HttpBinary)
+        .with_endpoint(wanted.endpoint.clone().unwrap_or_default())
         .with_timeout(timeout)
         .build()
         .map(Counting)
         .map_err(|error| error.to_string())
+}
+
+/// The blocking client refuses to be built or dropped on a thread of an asynchronous runtime.
+fn on_plain_thread<T: Send>(work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|_| Err("its client has panicked".to_owned()))
+        .map_err(|why| format!("traces cannot be exported: {why}"))
+}
+
+pub(super) fn check(wanted: &Wanted) -> Result<(), String> {
+    on_plain_thread(|| build(wanted).map(drop))
+}
+
+/// A layer of `tracing-opentelemetry` makes the context of each entered span the current one.
+pub(super) fn outer_traceparent() -> Option<String> {
+    Context::map_current(|context| {
+        let span = context.span();
+        let ids = Some(span.span_context()).filter(|ids| ids.is_valid())?;
+        Some(format!("00-{}-{}-0{}", ids.trace_id(), ids.span_id(), u8::from(ids.is_sampled())))
+    })
 }
 
 /// Later values replace earlier ones, so the variables take precedence over the names of the program and the node.
@@ -151,7 +172,7 @@ fn converted(span: Span, scope: &InstrumentationScope) -> SpanData {
     }
 }
 
-pub(super) fn start(sampling: Sampling, node_name: &str) -> Result<(), String> {
+pub(super) fn start(wanted: &Wanted, node_name: &str) -> Result<(), String> {
     if PROCESSOR.get().is_some() {
         return Ok(());
     }
@@ -163,16 +184,13 @@ pub(super) fn start(sampling: Sampling, node_name: &str) -> Result<(), String> {
         tracing::warn!(propagator, "OTEL_PROPAGATORS names a propagator that a node does not have");
     }
 
-    // The blocking client refuses to be built on a thread of an asynchronous runtime.
-    let exporter = std::thread::scope(|scope| scope.spawn(exporter).join())
-        .unwrap_or_else(|_| Err("its client has panicked".to_owned()))
-        .map_err(|why| format!("traces cannot be exported: {why}"))?;
+    let exporter = on_plain_thread(|| build(wanted))?;
     let mut processor = BatchSpanProcessor::builder(exporter).build();
     processor.set_resource(&resource(node_name));
 
     let processor = PROCESSOR.get_or_init(|| processor);
     let scope = InstrumentationScope::builder("ringwork").with_version(env!("CARGO_PKG_VERSION")).build();
-    spans::export_with(sampling, move |span| {
+    spans::export_with(wanted.sampling, move |span| {
         ENDED.increment();
         processor.on_end(converted(span, &scope));
     });

@@ -1,5 +1,6 @@
 //! How a program calls entities, and follows their events.
 
+use crate::call::api::defaults::{Defaults, Path};
 use crate::call::api::entity::{Entity, Message, Target, Value};
 use crate::call::api::inner_calls::{Begun, Digests, Origin};
 use crate::call::api::state::for_digest;
@@ -15,7 +16,11 @@ use ringwork_core::wire::blob::Blob;
 use ringwork_http::front::guest;
 use ringwork_http::visitors::Visitor;
 use ringwork_http::visitors::quota::Quota;
+use ringwork_platform::spans::{self, Span, TraceContext};
+use ringwork_platform::trace::Cause;
+use ringwork_server::traces::outer_traceparent;
 use sha1::{Digest, Sha1};
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -25,8 +30,15 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Receipts are kept for longer than this.
 pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
 
-/// An idempotency key, with the arguments that are compared in place of the encoded ones.
-type Once = (String, Option<serde_json::Value>);
+/// An idempotency key, and what a repeat is compared with.
+struct Once {
+    name: String,
+    /// The arguments that are compared in place of the encoded ones.
+    written: Option<serde_json::Value>,
+    /// A typed caller sends all arguments that its program knows. One in another process names those with defaults.
+    typed: Option<Vec<Path>>,
+    defaults: Option<&'static Defaults>,
+}
 
 /// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
 pub struct Entities<E> {
@@ -92,7 +104,8 @@ impl Key {
         arguments: Result<Vec<u8>, EntityError>,
     ) -> Request<M::Reply> {
         let request = self.request(M::NAME, M::WRITES, arguments);
-        Request { takes_context: M::TAKES_CONTEXT, is_declined: M::is_declined, ..request }
+        let defaults = Some(const { &Defaults::of::<M>() });
+        Request { takes_context: M::TAKES_CONTEXT, is_declined: M::is_declined, defaults, ..request }
     }
 
     /// A call whose reply stays encoded, unless the caller names its type.
@@ -110,12 +123,13 @@ impl Key {
             Ok(Call::new(address, method.to_owned(), arguments.into(), identity))
         });
 
-        let (once, quota, takes_context, read) = Default::default();
+        let (once, defaults, quota, takes_context, read) = Default::default();
         Request {
             caller,
             origin,
             call,
             once,
+            defaults,
             within: WITHIN,
             quota,
             takes_context,
@@ -144,6 +158,7 @@ impl Target for ExistingKey {
             takes_context: M::TAKES_CONTEXT,
             is_declined: |reply| reply.as_ref().is_some_and(M::is_declined),
             read: Some(existing::read_reply),
+            defaults: Some(const { &Defaults::of::<M>() }),
             ..self.0.request(&existing::marked(M::NAME), M::WRITES, encoding::arguments(&message))
         }
     }
@@ -159,6 +174,7 @@ pub struct Request<R> {
     origin: Option<Arc<Origin>>,
     pub(crate) call: Result<Call, EntityError>,
     once: Option<Once>,
+    defaults: Option<&'static Defaults>,
     within: Duration,
     /// That of the guest for whom the call is made.
     pub(crate) quota: Option<Arc<Quota>>,
@@ -171,12 +187,34 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
     pub fn once(self, idempotency_key: impl Into<String>) -> Self {
-        Self { once: Some((idempotency_key.into(), None)), ..self }
+        let once = Once {
+            name: idempotency_key.into(),
+            written: None,
+            typed: Some(Vec::new()),
+            defaults: self.defaults,
+        };
+        Self { once: Some(once), ..self }
     }
 
     /// The arguments as the client has written them are the same for all versions, and sets have an order there.
-    pub(crate) fn once_as_written(self, idempotency_key: String, arguments: serde_json::Value) -> Self {
-        Self { once: Some((idempotency_key, Some(arguments))), ..self }
+    pub(crate) fn once_as_written(
+        self,
+        idempotency_key: String,
+        arguments: serde_json::Value,
+        typed: Option<Vec<Path>>,
+    ) -> Self {
+        let once = Once { name: idempotency_key, written: Some(arguments), typed, defaults: self.defaults };
+        Self { once: Some(once), ..self }
+    }
+
+    /// Continues the trace that this value of the header `traceparent` names. An invalid one counts as none.
+    ///
+    /// A call within a span of `tracing-opentelemetry` continues that trace by itself.
+    pub fn traceparent(mut self, header: &str) -> Self {
+        if let Ok(call) = &mut self.call {
+            call.cause.trace = sampled_parent(header);
+        }
+        self
     }
 
     /// Sets the deadline: 10 seconds by default, and up to 90.
@@ -265,6 +303,20 @@ pub(crate) fn check_deadline(within: Duration) -> Result<(), EntityError> {
     Ok(())
 }
 
+/// The span that a header names, if this node samples its trace.
+fn sampled_parent(traceparent: &str) -> Option<TraceContext> {
+    let child = Span::sampled(Some(traceparent.as_bytes()))?;
+    Some(TraceContext { span_id: child.parent?, ..child.context })
+}
+
+/// The cause of a call: that of the thread's work, or else the trace of the program around the node.
+fn cause_of_call(given: Option<TraceContext>) -> Cause {
+    let cause = ringwork_platform::trace::current();
+    let is_outside = spans::is_on() && cause == Cause::default();
+    let outer = || is_outside.then(outer_traceparent).flatten().as_deref().and_then(sampled_parent);
+    Cause { trace: given.or(cause.trace).or_else(outer), ..cause }
+}
+
 /// A reply, and the place of its call among those of its method.
 type Sent = (Blob, Option<usize>);
 
@@ -278,11 +330,11 @@ fn send(
 ) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
         check_deadline(within)?;
-        call.cause = ringwork_platform::trace::current();
+        call.cause = cause_of_call(call.cause.trace);
         let (layout, within) = caller.layout_within(within).await?;
         let group = layout.group_of(&call.address);
         match (once, origin, &call.identity) {
-            (Some((name, written)), _, Identity::Call(_)) => {
+            (Some(Once { name, written, typed, defaults }), _, Identity::Call(_)) => {
                 EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
                 let arguments = written.unwrap_or_else(|| for_digest(&call.arguments));
                 // No header can have such a name, so a guest cannot use up the keys of others.
@@ -291,6 +343,13 @@ fn send(
                     Some(Guest(None)) => format!("\0a{name}"),
                     None => name,
                 };
+                if let Some(defaults) = defaults.filter(|it| quota.is_none() && it.may_be_among(&arguments)) {
+                    let forms = Forms { name, arguments, typed, defaults };
+                    return Ok((
+                        Box::pin(send_in_any_form(&caller, group, call, forms, within)).await?,
+                        None,
+                    ));
+                }
                 call.identity = Identity::Once(name, digest(&call.method, call.user.as_deref(), arguments));
             }
             (None, Some(origin), Identity::Call(_)) => {
@@ -305,6 +364,77 @@ fn send(
         };
         Ok((reply?, None))
     })
+}
+
+/// The idempotency key of a call whose arguments may have defaults.
+struct Forms {
+    name: String,
+    arguments: serde_json::Value,
+    typed: Option<Vec<Path>>,
+    defaults: &'static Defaults,
+}
+
+/// A conflict means that the key has a receipt, and that the call has not run. So it is safe to ask again whether
+/// that receipt has the same arguments in another form.
+async fn send_in_any_form(
+    caller: &Arc<Caller>,
+    group: GroupId,
+    call: Call,
+    forms: Forms,
+    within: Duration,
+) -> Result<Blob, EntityError> {
+    let Forms { name, arguments, typed, defaults } = forms;
+    let deadline = caller.node.clock.moment() + within;
+    let digest_of = |form| digest(&call.method, call.user.as_deref(), form);
+    let send_with = |digest| {
+        let call = Call { identity: Identity::Once(name.clone(), digest), ..call.clone() };
+        caller.run(group, Task::of(call), deadline.saturating_sub(caller.node.clock.moment()))
+    };
+
+    // A node of an earlier release would repeat the call with its defaults, and not find the receipt.
+    let mut tried = Vec::new();
+    if !(typed.is_some() && caller.knows_rollouts()) {
+        tried.push(digest_of(arguments.clone()));
+        match send_with(tried[0]).await {
+            Err(EntityError::Conflict) => {}
+            reply => return reply,
+        }
+    }
+
+    let forms = defaults.forms(&call.arguments, &arguments, &typed.unwrap_or_default());
+    for digest in forms.into_iter().map(digest_of) {
+        if tried.contains(&digest) {
+            continue;
+        }
+        match send_with(digest).await {
+            Err(EntityError::Conflict) => tried.push(digest),
+            // The receipt may be that of this call, so no error may say that it has not run.
+            Err(EntityError::Refused(_)) if !tried.is_empty() => return Err(EntityError::Unknown),
+            reply => return reply,
+        }
+    }
+    Err(EntityError::Conflict)
+}
+
+/// The other identities under which a call with an idempotency key may have begun.
+pub(crate) fn other_identities(call: &Call, defaults: &Defaults) -> Vec<Identity> {
+    let Identity::Once(name, own) = &call.identity else { return Vec::new() };
+    let arguments = match call.arguments.strip_prefix(encoding::JSON_PREFIX) {
+        Some(json) => serde_json::from_slice(json).unwrap_or_default(),
+        None => for_digest(&call.arguments),
+    };
+    if !defaults.may_be_among(&arguments) {
+        return Vec::new();
+    }
+
+    let method = if call.needs_key { existing::marked(&call.method) } else { call.method.clone() };
+    let forms = defaults.forms(&call.arguments, &arguments, &[]).into_iter();
+    let digests = BTreeSet::from_iter(forms.map(|form| digest(&method, call.user.as_deref(), form)));
+    digests
+        .into_iter()
+        .filter(|digest| digest != own)
+        .map(|digest| Identity::Once(name.clone(), digest))
+        .collect()
 }
 
 /// Only the leader knows whether a key is new, so the first call of a key is sent twice.

@@ -1,7 +1,7 @@
 //! The traits that `#[entity]` implements.
 
 use crate::call::wire::fields::storable;
-use crate::call::wire::{existing, growth};
+use crate::call::wire::{existing, growth, variants};
 use crate::error::{EntityError, panic_text};
 use crate::store::indexes::{self, IndexId};
 use crate::store::rows::KEY_BYTES_MAX;
@@ -140,12 +140,23 @@ impl ElementConversion {
 pub struct Index {
     pub(crate) name: &'static str,
     definition: fn() -> u32,
+    earlier_definitions: fn() -> &'static [u32],
+}
+
+/// The hash is stored, so it must not change.
+fn hash_of_definition(versions: &str, spelling: &str, hidden_type: &str) -> u32 {
+    xxhash_rust::xxh3::xxh3_64(format!("{versions} {spelling}{hidden_type}").as_bytes()) as u32
 }
 
 impl Index {
     /// `definition` returns what [`Self::define`] has computed.
     pub const fn new(name: &'static str, definition: fn() -> u32) -> Self {
-        Self { name, definition }
+        Self { name, definition, earlier_definitions: || &[] }
+    }
+
+    /// `earlier_definitions` returns what [`Self::define_earlier`] has computed.
+    pub const fn continuing(self, earlier_definitions: fn() -> &'static [u32]) -> Self {
+        Self { earlier_definitions, ..self }
     }
 
     /// A hash of all that is known to change the terms: `versions` has that of the index and the entity's last
@@ -157,7 +168,31 @@ impl Index {
             layout::words_of(spelling).eq(layout::words_of(real)) && !layout::has_own_order(real);
         let hidden_type = if is_spelled_out { String::new() } else { layout::ordered_type::<T>() };
 
-        xxhash_rust::xxh3::xxh3_64(format!("{versions} {spelling}{hidden_type}").as_bytes()) as u32
+        hash_of_definition(versions, spelling, &hidden_type)
+    }
+
+    /// What [`Self::define`] has returned while the enums in `T` lacked their last variants. Such terms keep their
+    /// bytes and their order, so the index goes on with them.
+    pub fn define_earlier<T: Ordered>(versions: &str, spelling: &str) -> Vec<u32> {
+        let earlier_types = variants::with_fewer(&T::SHAPE);
+        earlier_types.iter().map(|hidden_type| hash_of_definition(versions, spelling, hidden_type)).collect()
+    }
+
+    /// The present definition, and then those whose entries it can continue.
+    pub(crate) fn usable_ids(self) -> impl Iterator<Item = IndexId> {
+        let earlier = (self.earlier_definitions)().iter();
+        let earlier = earlier.map(move |definition| IndexId { definition: *definition, ..self.id() });
+        std::iter::once(self.id()).chain(earlier)
+    }
+
+    /// Takes the definitions that a group has for this index, and returns those with which this program goes on. It
+    /// returns `None` if the stored terms may have variants that mean something else here.
+    pub(crate) fn continued(self, stored: &[u32]) -> Option<Vec<u32>> {
+        let present = self.definition();
+        if let Some(place) = stored.iter().position(|definition| *definition == present) {
+            return Some(stored[..=place].to_vec());
+        }
+        (self.earlier_definitions)().contains(stored.last()?).then(|| [stored, &[present]].concat())
     }
 
     fn definition(self) -> u32 {
@@ -224,6 +259,10 @@ pub trait Message: Value {
     /// The names of its arguments, if they are known.
     #[doc(hidden)]
     const ARGUMENT_NAMES: Option<&'static [&'static str]> = None;
+
+    /// Those of them that have no default.
+    #[doc(hidden)]
+    const REQUIRED_NAMES: &'static [&'static str] = &[];
 
     /// Calls the method on a state and a context, for a test of a workflow; `None` if it awaits.
     #[doc(hidden)]

@@ -14,6 +14,7 @@ use crate::call::api::client::ReadReply;
 use crate::call::api::collection::load;
 use crate::call::api::context::shared_value;
 use crate::call::api::entity::{Entity, Message, Recipient, Target, Value};
+use crate::call::api::samples::Sampled;
 use crate::call::wire::encoding::encode;
 use crate::call::wire::existing;
 use crate::store::runs::AwaitKind;
@@ -64,6 +65,7 @@ pub trait Start: Value {
 pub struct Workflow {
     pub(crate) name: &'static str,
     pub(crate) version: u32,
+    pub(crate) arguments_type: Sampled,
     begin: fn(Rc<Journal>, Blob) -> LocalBoxFuture<'static, ()>,
 }
 
@@ -80,7 +82,7 @@ impl Workflow {
                 }
             })
         };
-        Self { name, version, begin }
+        Self { name, version, arguments_type: Sampled::of::<S>(), begin }
     }
 }
 

@@ -5,8 +5,10 @@ pub(crate) mod maintenance;
 use crate::call::api::collection::load;
 use crate::call::api::collection::scope::{Access, Collected, Pass};
 use crate::call::api::context::{Context, Effects};
+use crate::call::api::defaults::Defaults;
 use crate::call::api::entity::{Entity, Index, Message};
 use crate::call::api::flow::Workflow;
+use crate::call::api::samples::Sampled;
 use crate::call::api::{collection, inspect, state};
 use crate::call::wire::encoding::encode;
 use crate::call::wire::growth::{self, NearLimit};
@@ -122,6 +124,10 @@ pub struct Method {
     /// These only decode what was stored for the method.
     pub(crate) check_arguments: Check,
     pub(crate) check_reply: Check,
+    /// Those of its arguments and of its reply, unless it is built in.
+    pub(crate) types: Option<&'static [Sampled; 2]>,
+    /// Only an `async` method has them, for finding the record of its inner calls.
+    pub(crate) defaults: Option<&'static Defaults>,
     begin: fn(Input) -> Running,
 }
 
@@ -143,6 +149,7 @@ pub(crate) struct Kind {
     pub(crate) migrate: Method,
     pub(crate) repair_element: Method,
     pub(crate) examine: maintenance::Examine,
+    pub(crate) state_type: &'static Sampled,
     pub(crate) presence: Option<TellPresence>,
     pub(crate) workflows: &'static [Workflow],
     pub(crate) type_id: TypeId,
@@ -175,6 +182,8 @@ impl Method {
             allow: &Allow::Nobody,
             check_arguments: |_| Ok(()),
             check_reply: |_| Ok(()),
+            types: None,
+            defaults: None,
             begin,
         }
     }
@@ -306,6 +315,8 @@ impl Method {
             allow: &M::ALLOW,
             check_arguments: |stored| value::read::<M>(stored).map(drop),
             check_reply: |stored| value::read::<M::Reply>(stored).map(drop),
+            types: Some(const { &[Sampled::of::<M>(), Sampled::of::<M::Reply>()] }),
+            defaults: if M::IS_ASYNC { Some(const { &Defaults::of::<M>() }) } else { None },
             begin,
         }
     }

@@ -8,6 +8,7 @@ use crate::call::routing::coverage;
 use crate::call::wire::fields::{Fields, whole};
 use crate::call::wire::protocol::Scan;
 use crate::error::EntityError;
+use crate::store::indexes::IndexId;
 use crate::store::rows::{KEY_BYTES_MAX, join};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
@@ -234,16 +235,21 @@ impl Selection {
     }
 
     /// A cursor is a row with this checksum, so that one of another index is refused.
-    fn checksum(&self, row: &[u8]) -> [u8; 4] {
-        let label = self.index.map(Index::label).unwrap_or_default();
+    fn checksum(&self, index: Option<&IndexId>, row: &[u8]) -> [u8; 4] {
+        let label = index.map(IndexId::label).unwrap_or_default();
         (xxhash_rust::xxh3::xxh3_64(&[self.entity.as_bytes(), &label, row].concat()) as u32).to_be_bytes()
     }
 
     fn apply_cursor(&mut self) -> Option<()> {
         let Some(cursor) = self.cursor.take() else { return Some(()) };
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(cursor).ok()?;
-        let (_, row) =
-            bytes.split_first_chunk().filter(|(checksum, row)| **checksum == self.checksum(row))?;
+        let (checksum, row) = bytes.split_first_chunk()?;
+        let is_own = match self.index {
+            Some(index) => index.usable_ids().any(|id| *checksum == self.checksum(Some(&id), row)),
+            None => *checksum == self.checksum(None, row),
+        };
+        is_own.then_some(())?;
+
         match self.is_reversed {
             true => self.end_at(Some(join(&[row]))),
             false => self.begin_at(Some(join(&[row, &[0]]))),
@@ -275,15 +281,20 @@ impl Selection {
                 is_reversed,
                 most: most + 1,
             };
+            let can_use = move |stored: &[u32]| index.is_some_and(|index| index.continued(stored).is_some());
             let coverage::Covered { mut rows, unindexed } =
-                coverage::scan(&self.caller, &scan, within).await?;
+                coverage::scan(&self.caller, &scan, &can_use, within).await?;
             if let Some(origin) = &self.origin {
                 rows.iter().for_each(|row| origin.note_read(row));
             }
 
             let has_more = rows.len() > most;
             rows.truncate(most);
-            let cursor = |row: &Blob| BASE64_URL_SAFE_NO_PAD.encode(join(&[&self.checksum(row), row]));
+            // With the stored definition, a node with the earlier program takes the cursor, too.
+            let cursor = |row: &Blob| {
+                let stored = index.map(|index| coverage::stored_id(&self.caller, entity, index.id()));
+                BASE64_URL_SAFE_NO_PAD.encode(join(&[&self.checksum(stored.as_ref(), row), row]))
+            };
             Ok(FoundRows {
                 next: rows.last().filter(|_| has_more).map(cursor),
                 rows,
@@ -311,7 +322,8 @@ impl FoundRows {
         };
         let entries = self.rows.iter().map(entry).collect::<Option<_>>().ok_or_else(|| {
             let name = self.index.map(|index| index.name).unwrap_or_default();
-            EntityError::Failed(format!("the index {name} has terms of another type; raise its version"))
+            let advice = "raise its version, or finish the deploy of a new variant";
+            EntityError::Failed(format!("the index {name} has terms of another type; {advice}"))
         })?;
         Ok(IndexPage {
             entries,

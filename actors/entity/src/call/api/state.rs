@@ -3,7 +3,9 @@
 
 pub(crate) mod difference;
 mod displayed;
-mod tree;
+pub(crate) mod renamed;
+pub(crate) mod sampler;
+pub(super) mod tree;
 mod unknown;
 
 use crate::call::api::entity::{Entity, Value};
@@ -66,8 +68,11 @@ pub(crate) fn read<'a, E: Entity>(
         )));
     }
 
-    let state = E::convert(version, encoded).unwrap_or_else(|| decode(encoded));
-    let state = state.map_err(|error| unreadable((E::NAME, key), &error.to_string()))?;
+    let state = match E::convert(version, encoded) {
+        Some(converted) => converted.map_err(|error| error.to_string()),
+        None => decode(encoded).or_else(|error| renamed::read(encoded, error.to_string())),
+    };
+    let state = state.map_err(|why| unreadable((E::NAME, key), &why))?;
     Ok((state, (version == E::VERSION).then_some(encoded)))
 }
 

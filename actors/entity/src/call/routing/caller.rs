@@ -11,6 +11,7 @@ use crate::call::wire::requests::{Question, ReadStatus};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::store::disk::GroupId;
+use crate::store::indexes::IndexId;
 use crate::store::locations::Locations;
 use crate::store::placement::{self, COLLECTIONS_FEATURE, GROUPS_PER_NODE_MAX, Layout, VISITORS_FEATURE};
 use futures_util::future::BoxFuture;
@@ -30,6 +31,7 @@ use ringwork_platform::locks::locked;
 use ringwork_platform::post::Permits;
 use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -79,6 +81,11 @@ fn slots(count: usize) -> Vec<Slot> {
     (0..count).map(|_| Slot::default()).collect()
 }
 
+/// A slow method looks like a silent leader, so this names the deadline, too.
+pub(crate) fn past_deadline(group: GroupId, within: Duration) -> String {
+    format!("group {group} has no leader that answers in time; the deadline was {within:.1?}")
+}
+
 /// Serves a request on this node.
 pub(crate) type ServeHere = Box<dyn Fn(Request, ReplyTo) + Send + Sync>;
 
@@ -115,6 +122,8 @@ pub(crate) struct Caller {
     /// When the members were last told to keep a snapshot, and which.
     pub(crate) snapshot_kept: Mutex<Option<(u64, Moment)>>,
     locations: Mutex<KnownLocations>,
+    /// The earlier definitions under which the groups still store indexes, by the entity and the present one.
+    pub(crate) stored_indexes: Mutex<BTreeMap<(String, IndexId), IndexId>>,
 }
 
 impl Caller {
@@ -129,6 +138,7 @@ impl Caller {
             created: OnceLock::new(),
             snapshot_kept: Mutex::default(),
             locations: Mutex::default(),
+            stored_indexes: Mutex::default(),
         }
     }
 
@@ -250,6 +260,10 @@ impl Caller {
     pub(crate) fn require_history(&self) -> Result<(), EntityError> {
         self.support(placement::HISTORY_FEATURE)
             .map_err(|outdated| EntityError::before_upgrade("the history of keys and runs", &outdated))
+    }
+
+    pub(crate) fn knows_rollouts(&self) -> bool {
+        self.support(placement::ROLLOUTS_FEATURE).is_ok()
     }
 
     pub(crate) fn require_calendar(&self) -> Result<(), EntityError> {
@@ -535,9 +549,7 @@ impl Caller {
                 Some((why, _)) if is_late || !may_be_done && now >= begun + REFUSE_AFTER => {
                     break EntityError::Refused(why);
                 }
-                _ if is_late => {
-                    break EntityError::Refused(format!("group {group} has no leader that answers in time"));
-                }
+                _ if is_late => break EntityError::Refused(past_deadline(group, within)),
                 _ => sleep(pause).await,
             }
         };

@@ -1,13 +1,14 @@
 //! Reads a range of rows from all groups: one request for each node that leads any, and a merge of the answers.
 
-use crate::call::routing::caller::Caller;
+use crate::call::routing::caller::{Caller, past_deadline};
 use crate::call::wire::protocol::{Fault, Request, Scan, Scanned};
-use crate::call::wire::requests::ReadMembers;
+use crate::call::wire::requests::{ReadMembers, ReadRow};
 use crate::error::EntityError;
-use crate::store::disk::GroupId;
-use crate::store::indexes::UNINDEXED_MAX;
+use crate::store::disk::{GroupId, parse};
+use crate::store::indexes::{self, IndexId, IndexRecord, UNINDEXED_MAX};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
+use ringwork_platform::locks::locked;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,37 @@ fn likely_share(most: usize, groups: usize, of_all: usize) -> usize {
     (even + 2 * even.isqrt() + 2).min(most)
 }
 
+/// Whether the asking program can use the entries of an index that a group has with these definitions.
+pub(crate) type CanUse<'a> = &'a (dyn Fn(&[u32]) -> bool + Sync);
+
+/// The definition under which the groups have last been seen to store an index of this program.
+pub(crate) fn stored_id(caller: &Caller, entity: &str, present: IndexId) -> IndexId {
+    let name = (entity.to_owned(), present);
+    locked(&caller.stored_indexes).get(&name).cloned().unwrap_or(name.1)
+}
+
+/// Reads under which definition a group maintains the index of a scan, and remembers that for later queries.
+async fn learn_stored_id(
+    caller: &Arc<Caller>,
+    group: GroupId,
+    scan: &Scan,
+    can_use: CanUse<'_>,
+    within: Duration,
+) -> Result<Option<IndexId>, EntityError> {
+    let Some(present) = &scan.index else { return Ok(None) };
+    let row = caller.ask_within(group, ReadRow { row: Blob(indexes::record(&scan.entity)) }, within).await?;
+    let record: IndexRecord = row.as_deref().map(parse).transpose()?.unwrap_or_default();
+
+    let stored = record
+        .stored()
+        .find(|id| id.name == present.name && can_use(&record.definitions_of(&id.name)))
+        .cloned();
+    if let Some(stored) = &stored {
+        locked(&caller.stored_indexes).insert((scan.entity.clone(), present.clone()), stored.clone());
+    }
+    Ok(stored)
+}
+
 /// The result of a scan.
 pub(crate) struct Covered {
     pub(crate) rows: Vec<Blob>,
@@ -36,24 +68,26 @@ pub(crate) struct Covered {
 pub(crate) async fn scan(
     caller: &Arc<Caller>,
     scan: &Scan,
+    can_use: CanUse<'_>,
     within: Duration,
 ) -> Result<Covered, EntityError> {
     let (layout, within) = caller.layout_within(within).await?;
     let (deadline, of_all) = (caller.node.clock.moment() + within, layout.count);
     let (covered, cuts) =
-        gather(caller, scan, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
+        gather(caller, scan, can_use, within, &|groups| likely_share(scan.most, groups, of_all)).await?;
     if !cuts.iter().any(|cut| covered.rows.contains(cut)) {
         return Ok(covered);
     }
 
     let left = deadline.saturating_sub(caller.node.clock.moment());
-    Ok(gather(caller, scan, left, &|_| scan.most).await?.0)
+    Ok(gather(caller, scan, can_use, left, &|_| scan.most).await?.0)
 }
 
 /// Asks a node with so many groups for its `share`. Returns the first rows, and those behind which some may be missing.
 async fn gather(
     caller: &Arc<Caller>,
     scan: &Scan,
+    can_use: CanUse<'_>,
     within: Duration,
     share: &(dyn Fn(usize) -> usize + Sync),
 ) -> Result<(Covered, Vec<Blob>), EntityError> {
@@ -63,6 +97,7 @@ async fn gather(
         (BTreeSet::from_iter(caller.layout().await?.groups()), Vec::<Blob>::new(), FIRST_PATIENCE);
     let mut cuts = Vec::new();
     let mut unindexed = BTreeSet::new();
+    let mut index = scan.index.clone().map(|present| stored_id(caller, &scan.entity, present));
 
     loop {
         caller.require_upgrade("queries")?;
@@ -74,7 +109,8 @@ async fn gather(
         let time = patience.min(within.saturating_sub(elapsed()));
         let requests = Vec::from_iter(by_route.into_iter().map(|((leader, to), groups)| {
             let most = share(groups.len());
-            let request = Request::Scan { leader, groups, within: time, scan: Scan { most, ..scan.clone() } };
+            let scan = Scan { most, index: index.clone(), ..scan.clone() };
+            let request = Request::Scan { leader, groups, within: time, scan };
             caller.encoded_answer(to, request, time).map(move |answer| Ok((Scanned::decode(&answer?)?, most)))
         }));
         let (mut answers, mut unbuilt) = (stream::iter(requests).buffer_unordered(REQUESTS_AT_A_TIME), None);
@@ -103,9 +139,16 @@ async fn gather(
         }
         let Some(group) = open.first() else { return Ok((Covered { rows, unindexed }, cuts)) };
         let left = within.saturating_sub(elapsed() + RETRY_PAUSE);
+        if unbuilt.is_some() && !left.is_zero() {
+            // The group may have the index under a definition with fewer variants.
+            let stored = learn_stored_id(caller, *group, scan, can_use, left).await?;
+            if stored.is_some() && stored != index {
+                index = stored;
+                continue;
+            }
+        }
         if left.is_zero() || unbuilt.is_some() && elapsed() >= BUILD_AWAITED_FOR {
-            let late = || format!("group {group} has no leader that answers in time");
-            return Err(EntityError::Refused(unbuilt.unwrap_or_else(late)));
+            return Err(EntityError::Refused(unbuilt.unwrap_or_else(|| past_deadline(*group, within))));
         }
 
         // Any read finds the present leader of a group, or says why it has none.

@@ -61,6 +61,7 @@ impl EntityBuilder for Registry {
             placement::ARCHIVE_FEATURE,
             placement::LOCATIONS_FEATURE,
             placement::HISTORY_FEATURE,
+            placement::ROLLOUTS_FEATURE,
         ]
         .into_iter()
         .chain(cfg!(feature = "calendar").then_some(placement::CALENDAR_FEATURE));

@@ -6,6 +6,7 @@ use super::jobs::Attempted;
 use super::mode::{Obstacle, Work};
 use super::pending::Deferred;
 use super::{Background, Completion, Leader, author_code, events, stored_jobs};
+use crate::call::api::client::other_identities;
 use crate::call::api::inner_calls::{Origin, Rows};
 use crate::call::api::method::{DELETE, ELEMENTS, Method, Outcome, PUT, SET};
 use crate::call::api::method::{MIGRATE, REPAIR_ELEMENT, is_repair};
@@ -289,15 +290,28 @@ impl Leader {
     }
 
     /// With what earlier runs of the call have recorded.
-    fn origin(&self, call: &Call) -> Result<Option<Arc<Origin>>, Fault> {
-        let (notify, address) = (self.notify.clone(), call.address.clone());
-        let commit = Box::new(move |rows, reply| notify(Completion::InnerCall(address.clone(), rows, reply)));
+    fn origin(&self, call: &Call, method: Method) -> Result<Option<Arc<Origin>>, Fault> {
         let state = self.group.pending.get(&call.address.state())?;
-        let Some(origin) = Origin::of(call, state.as_deref(), self.group.now_ms(), commit) else {
-            return Ok(None);
+        let origin_of = |call: &Call| {
+            let (notify, address) = (self.notify.clone(), call.address.clone());
+            let commit =
+                Box::new(move |rows, reply| notify(Completion::InnerCall(address.clone(), rows, reply)));
+            Origin::of(call, state.as_deref(), self.group.now_ms(), commit)
         };
+        let Some(mut origin) = origin_of(call) else { return Ok(None) };
 
-        if self.group.pending.get(&origin.row)?.is_some() {
+        // An earlier run may have begun with or without the default arguments, and its inner calls must not repeat.
+        let mut others = method.defaults.map(|it| other_identities(call, it)).unwrap_or_default().into_iter();
+        let mut has_record = self.group.pending.get(&origin.row)?.is_some();
+        while !has_record && let Some(identity) = others.next() {
+            if let Some(other) = origin_of(&Call { identity, ..call.clone() })
+                && self.group.pending.get(&other.row)?.is_some()
+            {
+                (origin, has_record) = (other, true);
+            }
+        }
+
+        if has_record {
             for row in self.group.pending.candidates(&KeyRange::prefix(&origin.row), usize::MAX)? {
                 self.group.pending.get(&row)?.map(|value| origin.load(&row, &value)).transpose()?;
             }
@@ -312,8 +326,9 @@ impl Leader {
 
         let Some(Lock { holder: Some(holder), .. }) = self.locks.by_key.get(&address) else { return };
         let Holder { invocation: Invocation { ref call, .. }, method, permit, .. } = *holder;
-        let begun =
-            self.origin(call).and_then(|origin| Ok((self.run(call, method, origin.clone())?, origin)));
+        let begun = self
+            .origin(call, method)
+            .and_then(|origin| Ok((self.run(call, method, origin.clone())?, origin)));
         let (running, origin) = match begun {
             Ok(begun) => begun,
             Err(fault) => return self.unlock(&address, Err(fault)),

@@ -3,17 +3,21 @@
 //! The record of an entity names the indexes that all leaders have maintained since it was written. So a leader whose
 //! program has others replaces it before its first call. The terms of a key are stored, and never computed again to
 //! remove them, because the code may have changed.
+//!
+//! If an enum in the terms has only gained variants, the index goes on under its earlier definition, which old and new
+//! leaders can both serve.
 
 use super::led_group::LedGroup;
 use super::mode::{Obstacle, Work};
 use super::scheduler::{BUSY_PAUSE, BackgroundWork, IDLE_PAUSE, OwnCall, Step, TermsOf};
 use super::unindexed::Unindexed;
+use crate::call::api::entity::Index;
 use crate::call::api::method::Kind;
 use crate::call::wire::protocol::{SKIPPED_TERMS, Scan};
 use crate::error::EntityError;
 use crate::group::notices::Concern;
 use crate::mutant::{Mutant, planted};
-use crate::store::indexes::{self, IndexRecord, Terms, UNINDEXED};
+use crate::store::indexes::{self, IndexId, IndexRecord, Terms, UNINDEXED};
 use crate::store::rows::Address;
 use crate::store::view::Changes;
 use bytes::Bytes;
@@ -38,6 +42,8 @@ pub(super) struct Indexes {
     /// The records as they are after all waiting rows, each with the time of its next step.
     records: BTreeMap<&'static str, (IndexRecord, Moment)>,
     unindexed: Unindexed,
+    /// For each entity: the present and the stored definition of the indexes in which these differ.
+    continued: BTreeMap<&'static str, Vec<(IndexId, IndexId)>>,
 }
 
 impl BackgroundWork for Indexes {
@@ -71,7 +77,8 @@ impl BackgroundWork for Indexes {
 
 impl Indexes {
     pub(super) fn open(group: &mut LedGroup) -> Result<Self, EntityError> {
-        let mut indexes = Self { records: BTreeMap::new(), unindexed: Unindexed::new() };
+        let mut indexes =
+            Self { records: BTreeMap::new(), unindexed: Unindexed::new(), continued: BTreeMap::new() };
         indexes.open_indexes(group, &|_| false)?;
         Ok(indexes)
     }
@@ -98,8 +105,9 @@ impl Indexes {
     ) -> Result<(), EntityError> {
         for kind in group.host.clone().entities().values() {
             let own = kind.indexes.iter().filter(|_| group.upgrade.is_ok());
-            let own = Vec::from_iter(own.map(|index| index.id()));
+            let own = Vec::from_iter(own.copied());
             let found: Option<IndexRecord> = group.pending.read(&indexes::record(kind.name))?;
+            self.continued.remove(kind.name);
             if own.is_empty() && (found.is_none() || planted(Mutant::KeepRecordOfUnknownIndex)) {
                 continue;
             }
@@ -107,7 +115,10 @@ impl Indexes {
             // `entities recover` skips terms, and may have begun with rows of which some are missing.
             let is_trusted =
                 |record: &IndexRecord| group.term < record.term + SKIPPED_TERMS && !distrusts(kind.name);
-            match found.filter(is_trusted) {
+            let found = found.filter(is_trusted);
+            let own = self.choose_definitions(kind.name, &own, found.as_ref());
+
+            match found {
                 Some(record) if record.maintained == own => {
                     _ = self.records.insert(kind.name, (record, group.now()))
                 }
@@ -127,6 +138,36 @@ impl Indexes {
             }
         }
         Ok(())
+    }
+
+    /// Returns what the record has to list as maintained.
+    fn choose_definitions(
+        &mut self,
+        entity: &'static str,
+        own: &[Index],
+        found: Option<&IndexRecord>,
+    ) -> Vec<IndexId> {
+        let mut maintained = Vec::new();
+        for index in own {
+            let present = index.id();
+            let definitions = found.and_then(|record| index.continued(&record.definitions_of(index.name)));
+            let listed =
+                indexes::listed(index.name, &definitions.unwrap_or_else(|| vec![present.definition]));
+
+            if listed[0] != present {
+                self.continued.entry(entity).or_default().push((present, listed[0].clone()));
+            }
+            maintained.extend(listed);
+        }
+        maintained
+    }
+
+    /// Gives the terms that this program has computed the labels under which the group stores them.
+    fn as_stored(&self, entity: &str, mut terms: Terms) -> Terms {
+        for (present, stored) in self.continued.get(entity).into_iter().flatten() {
+            terms.relabel(present, stored);
+        }
+        terms
     }
 
     fn put_record(
@@ -158,7 +199,7 @@ impl Indexes {
         changes: &mut Changes,
     ) -> Result<(), EntityError> {
         let terms = match self.records.get(address.entity()) {
-            Some((record, _)) if !record.maintained.is_empty() => terms,
+            Some((record, _)) if !record.maintained.is_empty() => self.as_stored(address.entity(), terms),
             None if group.host.entities().contains_key(address.entity()) => return Ok(()),
             // An operator can also delete the key of an entity that only other programs have.
             _ => Terms::default(),
@@ -284,7 +325,7 @@ impl Indexes {
             ))
         };
         let terms = match terms_of(group, kind, address) {
-            Ok(terms) => terms,
+            Ok(terms) => self.as_stored(kind.name, terms),
             // The queries of earlier releases would not say that a key is missing.
             Err(error) if error.is_of_the_store() || group.host.require_migrations().is_err() => {
                 return Err(with_key(error));

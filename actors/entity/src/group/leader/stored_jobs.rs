@@ -110,15 +110,21 @@ pub(super) fn repeated(group: &LedGroup, timer: &Job, due_ms: u64) -> Result<Job
     Ok(next.map_err(EntityError::Failed)?.answered(due_ms, action))
 }
 
-/// A timer that has this schedule already keeps its next beat, which may be overdue.
+/// A timer that has this schedule already keeps its next beat, which may be overdue. With another schedule it still
+/// fires for its overdue beats, if `may_keep_overdue` says that all members can read that.
 pub(super) fn set_interval(
     group: &LedGroup,
     address: &Address,
     job: &Job,
     beat: Repeat,
     first_ms: u64,
+    may_keep_overdue: bool,
     changes: &mut Changes,
 ) -> Result<(), EntityError> {
+    // An interval that begins in the future is a restart, as that of a watchdog, and must not fire before then.
+    let is_restart = matches!(beat, Repeat::Interval(_)) && first_ms > group.now_ms();
+    let method = |job: &Job| job.action().map(|action| action.name.clone());
+
     match job_after(group, changes, &address.job(job))? {
         Some(StoredJob { job: earlier, beat: Some(next) })
             if next.continues(&beat, first_ms, group.now_ms()) =>
@@ -127,6 +133,17 @@ pub(super) fn set_interval(
                 return Ok(());
             }
             put_job(group, address, &repeated(group, job, next.due_ms())?, Some(next), changes)
+        }
+        Some(StoredJob { job: earlier, beat: Some(next) })
+            if may_keep_overdue
+                && !is_restart
+                && next.due_ms() <= group.now_ms()
+                && method(&earlier) == method(job) =>
+        {
+            // An equal job keeps its id, so that an attempt that has begun counts.
+            let job =
+                if earlier.action() == job.action() { earlier } else { repeated(group, job, next.due_ms())? };
+            put_job(group, address, &job, Some(next.followed_by(beat, group.now_ms())), changes)
         }
         _ => put_job(group, address, job, Some(beat), changes),
     }

@@ -106,7 +106,10 @@ impl Leader {
                 &mut changes,
             )?;
             effects.jobs.retain(|(job, _)| !job.is_timer());
-        } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat) {
+        } else if let (Identity::Timer(job), Some(beat)) = (&call.identity, next_beat)
+            // An operator may have cancelled it while its method awaited.
+            && stored_jobs::has_job(&self.group, address, job)?
+        {
             // Before the jobs of the method, which may replace or cancel it.
             stored_jobs::put_job(
                 &self.group,
@@ -180,10 +183,21 @@ impl Leader {
             }
             Schedule::Repeating(beat, first_ms) => {
                 match beat {
-                    Repeat::Interval(_) => self.group.require_upgrade("repeating timers")?,
+                    Repeat::Interval(_) | Repeat::Overdue(_) => {
+                        self.group.require_upgrade("repeating timers")?
+                    }
                     Repeat::Calendar(_) => self.local.caller.require_calendar()?,
                 }
-                stored_jobs::set_interval(&self.group, address, &job, beat, first_ms, changes)
+                let may_keep_overdue = self.local.caller.knows_rollouts();
+                stored_jobs::set_interval(
+                    &self.group,
+                    address,
+                    &job,
+                    beat,
+                    first_ms,
+                    may_keep_overdue,
+                    changes,
+                )
             }
             Schedule::Independent
                 if job.is_timer() && stored_jobs::is_due_already(&self.group, address, &job, changes)? =>

@@ -6,6 +6,7 @@ use crate::call::wire::requests::{HoldMessages, Question, ReadMembers, ReadSnaps
 use crate::error::EntityError;
 use crate::group::node_state::NodeState;
 use crate::store::disk::{self, GroupId};
+use crate::store::indexes::ALL_TERMS;
 use crate::store::item::Item;
 use crate::store::placement::Layout;
 use crate::store::rows::{Address, HORIZON, MESSAGE_RECEIPT, is_backed_up};
@@ -87,7 +88,9 @@ pub(crate) async fn read(
         };
 
         let mut items = Vec::new();
-        for (row, value) in found.rows.into_iter().filter(|(row, _)| is_backed_up(row)) {
+        for (row, value) in
+            found.rows.into_iter().filter(|(row, _)| is_backed_up(row) || row.starts_with(&ALL_TERMS))
+        {
             rows::put(&mut items, &row, &Item(row.clone(), value).encode()?);
         }
         (page.rows, page.next) = (items.into(), found.next);

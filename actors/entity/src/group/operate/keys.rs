@@ -7,6 +7,7 @@ use crate::call::wire::protocol::{Call, Identity, Task};
 use crate::call::wire::requests::{ReadKeys, ReadRow, ShowRuns};
 use crate::error::EntityError;
 use crate::store::disk::{GroupId, parse};
+use crate::store::jobs::{Repeat, StoredJob};
 use crate::store::rows::{self, Address, Collections};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 pub(crate) const KEYS_MAX: usize = 1000;
 const GROUPS_AT_A_TIME: usize = 16;
+const TIMERS_AT_A_TIME: usize = 32;
 
 /// Keys in ascending order.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
@@ -40,12 +42,29 @@ pub(crate) struct EntityKey {
     newest_event: u64,
     /// The names of the first thousand.
     timers: Vec<String>,
+    /// The same timers with their times. Absent without any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(default)]
+    schedule: Vec<KeyTimer>,
     /// The fields of the type `Map` or `Log` that have rows.
     collections: Vec<KeyCollection>,
     /// Those of workflows, with their last thousand awaits. Absent without any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(default)]
     runs: Vec<RunStatus>,
+}
+
+/// A timer of a key.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct KeyTimer {
+    pub(crate) name: String,
+    pub(crate) method: String,
+    /// Its next attempt in milliseconds since 1970; null if it has been given up.
+    pub(crate) due_ms: Option<u64>,
+    /// Such as `every 1h`; null if it fires once.
+    pub(crate) repeats: Option<String>,
+    /// Why its last attempt has failed.
+    pub(crate) error: Option<String>,
 }
 
 /// A collection of a key.
@@ -104,6 +123,24 @@ pub(crate) async fn list(
     Ok(EntityKeys { next: keys.last().filter(|_| has_more).cloned(), keys })
 }
 
+/// Leaves out the timers that have ended since their rows were listed.
+async fn schedule(caller: &Arc<Caller>, group: GroupId, rows: &[Blob]) -> Result<Vec<KeyTimer>, EntityError> {
+    let reads = Vec::from_iter(rows.iter().map(|row| caller.ask(group, ReadRow { row: row.clone() })));
+    let values: Vec<Option<Blob>> = stream::iter(reads).buffered(TIMERS_AT_A_TIME).try_collect().await?;
+
+    let describe = |value: Blob| {
+        let StoredJob { job, beat } = StoredJob::parse(&value)?;
+        Ok(KeyTimer {
+            name: job.name().timer().unwrap_or_default(),
+            method: job.action().map(|action| action.name.clone()).unwrap_or_default(),
+            due_ms: job.due_ms(),
+            repeats: beat.as_ref().map(Repeat::describe),
+            error: job.error().map(str::to_owned),
+        })
+    };
+    values.into_iter().flatten().map(describe).collect()
+}
+
 pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<EntityKey, EntityError> {
     let group = caller.layout().await?.group_of(address);
     let state: Option<Blob> = caller.ask(group, ReadRow { row: Blob(address.state()) }).await?;
@@ -129,6 +166,7 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
     Ok(EntityKey {
         runs: if has_runs { runs(caller, address.clone(), KEYS_MAX).await? } else { Vec::new() },
         collections: collections.collect(),
+        schedule: schedule(caller, group, &timers).await?,
         group,
         leader: caller.known_leader(group).map(|node| caller.names(&[node])),
         state: shown,

@@ -1,9 +1,11 @@
 //! `entities check`: whether this program can work with what a cluster or a backup has stored.
 //!
 //! It reads a copy of the rows, one key at a time, with the code that a node would use. It runs no method, step or
-//! effect. Reading order: `report`, `jobs`, `replay`, `states`.
+//! effect. Reading order: `report`, `program`, `jobs`, `indexes`, `replay`, `states`.
 
+mod indexes;
 mod jobs;
+mod program;
 mod replay;
 mod report;
 mod states;
@@ -12,6 +14,8 @@ pub(crate) use replay::share;
 
 use super::{KINDS, Keys, failed};
 use crate::call::api::method::Kind;
+use crate::service::admin::StoredIndexes;
+use crate::store::indexes::ALL_TERMS;
 use crate::store::rows::{COLLECTIONS, ELEMENT, JOB, NAMED_RECEIPT, QUEUED, RUNS, STATE, join};
 use report::Report;
 use ringwork_backup::extract::{Extract, Selection};
@@ -29,6 +33,8 @@ pub(crate) const HELP: &str = "\
 Run it with the new program, before you deploy that. It decodes and converts all states and
 elements, computes their index terms, decodes waiting timers, messages, effects and kept
 replies, and replays each open run of a workflow. It runs no method, step or effect.
+At a cluster, it also compares the indexes, and the types and versions of the running
+program. A backup has neither.
 
 The exit code is 0 if the deploy is safe, and 1 if it is not, or if the data cannot be fetched.";
 
@@ -66,30 +72,44 @@ pub(crate) struct Arguments {
 }
 
 /// The rows that have authors' types, also those of entities that this program lacks.
-fn selection() -> Selection {
+fn selection(has_terms: bool) -> Selection {
     let kinds = [JOB..=COLLECTIONS, NAMED_RECEIPT..=STATE, RUNS..=RUNS];
     let ranges = kinds.map(|kinds| join(&[&[*kinds.start()]])..join(&[&[kinds.end() + 1]]));
-    let has =
-        |row: &[u8]| matches!(row, [JOB | COLLECTIONS | NAMED_RECEIPT | QUEUED | ELEMENT | STATE | RUNS, ..]);
-    Selection { ranges: ranges.into(), has: Box::new(has) }
+    let terms = has_terms.then(|| join(&[&ALL_TERMS])..join(&[&ALL_TERMS, &[u8::MAX]]));
+    let has = |row: &[u8]| {
+        matches!(row, [JOB | COLLECTIONS | NAMED_RECEIPT | QUEUED | ELEMENT | STATE | RUNS, ..])
+            || row.starts_with(&ALL_TERMS)
+    };
+    Selection { ranges: ranges.into_iter().chain(terms).collect(), has: Box::new(has) }
 }
 
 pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<(), CliError> {
     let Arguments { from, number, strict, converted, limit, config, set, storage, node } = arguments;
     let sources = Sources { file: config, environment: environment(std::env::vars_os()), overrides: set };
     let settings = Settings::load(&sources).map_err(failed)?.settings;
-    let extract = match &storage.place_if_given(from.as_deref())? {
-        Some(root) => Extract::of_backup(root, number, SERVICE, selection())?.0,
-        None => Extract::of_cluster(node.client()?, SERVICE, selection()).await?,
-    };
-
-    // The report has each panic of the author's code, with its key.
     let kinds = locked(&KINDS).clone();
     let mut report = Report::new(&kinds, limit, converted);
+
+    let (extract, stored_indexes) = match &storage.place_if_given(from.as_deref())? {
+        Some(root) => (Extract::of_backup(root, number, SERVICE, selection(false))?.0, None),
+        None => {
+            let client = node.client()?;
+            program::compare(&client, &kinds, &mut report).await?;
+            let stored = indexes::fetch(&client).await?;
+            let has_terms = stored.as_ref().is_some_and(|stored| !stored.indexes.is_empty());
+            (Extract::of_cluster(client, SERVICE, selection(has_terms)).await?, stored)
+        }
+    };
+
+    report.has_compared_indexes =
+        stored_indexes.is_some() || kinds.values().all(|kind| kind.indexes.is_empty());
+    let stored_indexes = stored_indexes.unwrap_or_default();
+
+    // The report has each panic of the author's code, with its key.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        check_all(&extract, &kinds, settings, &mut report)
+        check_all(&extract, &stored_indexes, &kinds, settings, &mut report)
     }));
     std::panic::set_hook(hook);
     checked.map_err(|panic| {
@@ -101,16 +121,19 @@ pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<
 
 fn check_all(
     extract: &Extract,
+    stored_indexes: &StoredIndexes,
     kinds: &Kinds,
     settings: Settings,
     report: &mut Report,
 ) -> Result<(), CliError> {
     let mut progress = Progress::new();
-    let mut states = states::States::new(Keys::of(extract), kinds, replay::Replayer::new(kinds, settings))?;
+    let replayer = replay::Replayer::new(kinds, settings);
+    let mut states = states::States::new(Keys::of(extract), stored_indexes, kinds, replayer)?;
     while states.check_next(report)? {
         progress.show(|| format!("{} keys checked so far", report.checked.keys));
     }
 
+    indexes::check_definitions(stored_indexes, kinds, report);
     jobs::check_waiting(Keys::of(extract), kinds, report)?;
     jobs::check_kept_replies(Keys::of(extract), kinds, report)
 }

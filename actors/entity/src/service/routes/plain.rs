@@ -103,7 +103,7 @@ pub(super) fn begin<M: Routed>(plain: PlainCall<'_>) -> Option<LocalBoxFuture<'_
     let PlainCall { key, arguments, idempotency_key, user, within } = plain;
     let message = serde_json::from_slice::<M>(arguments).ok()?;
     let call = key.with_arguments::<M>(arguments_as_written(&message, arguments)).by(user).within(within);
-    Some(Box::pin(async move { answer_with(carry_out::<M>(call, idempotency_key, arguments).await) }))
+    Some(Box::pin(async move { answer_with(carry_out::<M>(call, idempotency_key, None, arguments).await) }))
 }
 
 fn answer_with(json: Result<Vec<u8>, Problem>) -> Answer {

@@ -30,6 +30,8 @@ pub(crate) struct Invocation {
     pub(super) idempotency_key: Option<String>,
     /// As the header of that name.
     pub(super) traceparent: Option<String>,
+    /// The deadline, in place of the node's setting.
+    pub(super) timeout_ms: Option<u64>,
     /// The client has no answer yet to an earlier call of this key.
     #[serde(default)]
     pub(super) pipelined: bool,

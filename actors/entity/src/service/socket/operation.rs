@@ -8,10 +8,10 @@ use crate::call::subscriptions::subscription::Subscription;
 use crate::call::wire::protocol::Content;
 use crate::error::EntityError;
 use crate::service::catalog::{OpenEntity, audience};
-use crate::service::routes::{OpenMethod, refuse_unknown_arguments};
+use crate::service::routes::{OpenMethod, TIMEOUT_MS_MAX, refuse_unknown_arguments};
 use crate::store::rows::Address;
 use ringwork_http::front::guest::Guest;
-use ringwork_http::front::websocket::Output;
+use ringwork_http::front::websocket::{Output, wrong};
 use ringwork_http::front::{AppState, Problem, input};
 use ringwork_http::visitors::routes::Audience;
 use std::sync::Arc;
@@ -146,10 +146,15 @@ impl Targets {
         let mut request = key.request(open.method.name, route.writes, arguments);
         request.takes_context = open.method.takes_context;
         if let Some(idempotency_key) = asked.idempotency_key {
-            request = request.once_as_written(input::checked_key(idempotency_key)?, written.into());
+            request = request.once_as_written(input::checked_key(idempotency_key)?, written.into(), None);
         }
 
-        let request = request.by_guest(Some(guest)).within(state.request_timeout.min(WITHIN_MAX));
+        let within = match asked.timeout_ms {
+            None => state.request_timeout.min(WITHIN_MAX),
+            Some(ms @ 1..=TIMEOUT_MS_MAX) => Duration::from_millis(ms),
+            Some(_) => return Err(wrong(format!("timeout_ms is 1 to {TIMEOUT_MS_MAX}"))),
+        };
+        let request = request.by_guest(Some(guest)).within(within);
         Ok(Prepared { address, open, request })
     }
 }

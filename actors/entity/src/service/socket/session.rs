@@ -13,7 +13,7 @@ use crate::call::wire::protocol;
 use crate::group::node_state::NodeState;
 use crate::service::catalog::OpenEntity;
 use crate::service::routes::OpenMethod;
-use crate::service::routes::path;
+use crate::service::routes::{TIMEOUT_MS_MAX, path};
 use crate::service::typescript;
 use crate::store::rows::Address;
 use actix_http::ws::{CloseCode, OpCode};
@@ -308,7 +308,12 @@ impl Session {
             (
                 Message::Watch(
                     asked @ Invocation {
-                        id, idempotency_key: None, traceparent: None, pipelined: false, ..
+                        id,
+                        idempotency_key: None,
+                        traceparent: None,
+                        timeout_ms: None,
+                        pipelined: false,
+                        ..
                     },
                 ),
                 Some(guest),
@@ -325,7 +330,8 @@ impl Session {
 
             (Message::Call(asked @ Invocation { id, pipelined, .. }), Some(guest)) => {
                 let traceparent = asked.traceparent.as_deref().map(str::as_bytes);
-                let span = RequestSpan::begin(self.state.core.next_request(), traceparent);
+                let span =
+                    RequestSpan::begin(self.state.core.next_request(), traceparent, self.peer.is_encrypted());
                 let may_be_repeated =
                     self.targets.is_other_release.then(|| self.targets.address(&asked)).flatten();
                 let prepared =
@@ -372,6 +378,7 @@ impl Session {
             "visitor": name,
             "expires_in_ms": expires_ms.map(|ms| ms.saturating_sub(self.state.core.clock.wall_ms())),
             "message_bytes_max": self.message_bytes_max,
+            "timeout_ms_max": TIMEOUT_MS_MAX,
             "interface": typescript::interface_digest(&self.targets.entities),
         });
         self.output.reply(id, reply.to_string().as_bytes());
@@ -422,7 +429,8 @@ impl Session {
             let status = reply.as_ref().map_or_else(Problem::status, |_| StatusCode::OK);
             let verb = if writes { "POST" } else { "GET" };
             counted.end(&state, address.entity(), verb, status);
-            span.end(verb, || Some(path(address.entity(), open.method.name)), status);
+            let route = || path(address.entity(), open.method.name);
+            span.end_on_socket(verb, route, super::SOCKET, status);
 
             let written_at = (writes && reply.is_ok()).then(|| state.core.clock.moment());
             let result = if writes { reply } else { reply.map_err(Problem::of_a_read) };

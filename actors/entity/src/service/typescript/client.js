@@ -6,7 +6,7 @@
  *   behind?: number, event?: unknown, event_id?: number }} Answer
  * @typedef {ReturnType<typeof setTimeout> | undefined} Timer
  * @typedef {{ text: string, number: number, writes: boolean, isSent: boolean, mayHaveRun: boolean, refusal?: Problem,
- *   end: (answer: Answer) => void }} Call
+ *   end: (answer: Answer) => void, leftMs: () => number }} Call
  * @typedef {{ calls: Set<Call>, open: number, isPaused: boolean, failures: number, otherReleaseAt?: number }} Queue The calls of one key.
  * @typedef {{ entity: string, key: string }} Target
  * @typedef {{ text: () => string, take: (answer: Answer) => void, name: string, number: number, isWatch: boolean, id: number,
@@ -23,6 +23,8 @@ const INTERFACE = "";
 const TIMEOUT_MS = 30_000;
 /** That default is extended up to this time while a large message is under way, or a node has another release. */
 const EXTENDED_TIMEOUT_MS = 300_000;
+/** The node's deadline is so much earlier than the call's, so that its refusal still arrives. A shorter one is not sent. */
+const [ANSWER_WITHIN_MS, NODE_TIMEOUT_MS_MIN] = [250, 1000];
 const HOUR_MS = 3_600_000;
 /** The limit of a socket, and the share of one key. */
 const [OPEN_CALLS_MAX, OPEN_CALLS_OF_KEY_MAX] = [64, 16];
@@ -91,6 +93,8 @@ class Connection {
   /** The answer to a login has to show that the visitor is still the same. Nothing new is sent meanwhile. */
   isRenewing = false;
   bytesMax = Infinity;
+  /** The longest deadline that the node takes for a call; 0 if it takes none, as up to ringwork 0.3. */
+  timeoutMsMax = 0;
   /** False for a node of ringwork 0.2. */
   isGreeted = true;
   hasEnded = false;
@@ -340,6 +344,7 @@ class Client {
     }
     [this.ready, this.visitor, this.problem] = [connection, reply.visitor, undefined];
     connection.bytesMax = reply.message_bytes_max;
+    connection.timeoutMsMax = reply.timeout_ms_max ?? 0;
     connection.isGreeted = "interface" in reply;
     if (connection.isGreeted) connection.socket?.send(JSON.stringify({ type: "hello", id: 0, interface: INTERFACE }));
     connection.after(1000, () => (this.failures = 0));
@@ -428,6 +433,11 @@ class Client {
       };
       let timer = setTimeout(expire, timeoutMs);
 
+      // With the node's own deadline, a node that is cut off is left sooner. A repeated write gets its first reply,
+      // but a read begins anew, so a slow one needs all the time.
+      const begunAt = performance.now();
+      const leftMs = () => (writes || (chosenMs === undefined && !call.refusal) ? 0 : begunAt + timeoutMs - performance.now() - ANSWER_WITHIN_MS);
+
       /** @param {Answer} answer */
       const end = ({ reply, problem }) => {
         if (!queue.calls.delete(call)) return;
@@ -439,7 +449,7 @@ class Client {
         reject(new CallError(problem, writes && problem.code !== "declined" && (call.mayHaveRun || call.isSent), idempotencyKey));
       };
       /** @type {Call} */
-      const call = { text, number: ++this.lastNumber, writes, isSent: false, mayHaveRun: false, end };
+      const call = { text, number: ++this.lastNumber, writes, isSent: false, mayHaveRun: false, end, leftMs };
 
       this.calls++;
       this.queues.set(name, queue);
@@ -502,7 +512,9 @@ class Client {
 
   /** @param {Connection} connection @param {Queue} queue @param {Call} call @returns {void} */
   sendCall(connection, queue, call) {
-    const text = queue.open ? `{"pipelined":true,${call.text.slice(1)}` : call.text;
+    const withinMs = Math.floor(Math.min(call.leftMs(), connection.timeoutMsMax));
+    const deadline = withinMs >= NODE_TIMEOUT_MS_MIN ? `"timeout_ms":${withinMs},` : "";
+    const text = `{${queue.open ? '"pipelined":true,' : ""}${deadline}${call.text.slice(1)}`;
     call.isSent = true;
     queue.open++;
     connection.openCalls++;

@@ -161,7 +161,9 @@ impl Elements {
         }
 
         let (stamp, encoded) = state::split(stored);
-        let Some(conversion) = self.conversion_for(stamp)? else { return value::read(encoded) };
+        let Some(conversion) = self.conversion_for(stamp)? else {
+            return value::read(encoded).or_else(|why| state::renamed::read(encoded, why));
+        };
 
         let converted = (conversion.convert)(encoded).map_err(|error| error.to_string())?;
         converted

@@ -37,7 +37,7 @@ impl Types {
                 let (_, encoded) = state::split(stored);
                 let rewritten = state::before_call(&elements.try_decode::<V>(stored)?, encoded)
                     .map_err(|it| it.to_string())?;
-                Ok(difference::between(encoded, &rewritten))
+                Ok(difference::of_type::<V>(encoded, &rewritten))
             },
             rewrite: |elements, stored| {
                 encoding::encode_stored(&elements.try_decode::<V>(stored)?).map_err(|it| it.to_string())

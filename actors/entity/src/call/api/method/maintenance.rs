@@ -1,7 +1,7 @@
 //! The built-in methods that work on a key's elements: for migrations, for repairs, and for `entities check`.
 
 use super::{Input, MIGRATE, Method, Outcome, REPAIR_ELEMENT, Running, before_call, changed, terms_of};
-use crate::call::api::collection::scope::Access;
+use crate::call::api::collection::scope::{Access, Pass};
 use crate::call::api::collection::{Handle, Untyped, change_collections, load};
 use crate::call::api::entity::Entity;
 use crate::call::api::inspect::{self, ElementRepair};
@@ -9,6 +9,7 @@ use crate::call::api::state::difference::{self, Difference};
 use crate::call::api::{migration, state};
 use crate::call::wire::growth;
 use crate::error::EntityError;
+use crate::store::indexes::Terms;
 use ringwork_core::wire::codec;
 use std::rc::Rc;
 
@@ -16,8 +17,10 @@ use std::rc::Rc;
 type Change<'a> = &'a dyn Fn(&mut [Untyped]) -> Result<Vec<u8>, EntityError>;
 
 /// Reads a state as its next write would, and shows its collections to the last argument. It stores nothing.
-pub(crate) type Examine =
-    fn(&[u8], &Rc<Access>, &mut dyn FnMut(&[Untyped])) -> Result<Option<Difference>, EntityError>;
+pub(crate) type Examine = fn(&[u8], &Rc<Access>, &mut dyn FnMut(&[Untyped])) -> Result<Examined, EntityError>;
+
+/// What a state would lose at its next write, and its index terms.
+pub(crate) type Examined = (Option<Difference>, Terms);
 
 fn with_collections<E: Entity>(input: &Input, change: Change<'_>) -> Result<Outcome, EntityError> {
     // A key that was deleted meanwhile must not come back.
@@ -85,7 +88,7 @@ pub(crate) fn examine<E: Entity>(
     stored: &[u8],
     access: &Rc<Access>,
     show: &mut dyn FnMut(&[Untyped]),
-) -> Result<Option<Difference>, EntityError> {
+) -> Result<Examined, EntityError> {
     let (entity, _) = load::<E>(Some(stored), access)?;
     if Handle::find_in(stored).next().is_some() {
         change_collections(&entity, access, |collections| {
@@ -100,12 +103,14 @@ pub(crate) fn examine<E: Entity>(
     let lost = if has_conversion {
         None
     } else {
-        difference::between(encoded, &before_call(&entity, Some(encoded), access)?)
+        let rewritten = before_call(&entity, Some(encoded), access)?;
+        let _pass = access.enter(Pass::Read);
+        difference::of_type::<E::State>(encoded, &rewritten)
     };
 
     // A conversion, or the default of a new field, can take a state beyond a limit.
     if has_conversion || stored.len() > growth::STATE_BYTES.most / 16 {
-        return changed::<E>(&entity, &[], None, access).map(|_| lost);
+        return changed::<E>(&entity, &[], None, access).map(|outcome| (lost, outcome.terms));
     }
-    terms_of::<E>(&entity).map(|_| lost)
+    terms_of::<E>(&entity).map(|terms| (lost, terms))
 }

@@ -2,6 +2,7 @@
 //! struct or a tagged enum, with `#[serde(other)]`, or when a list becomes a set.
 
 use super::tree::{is_empty, name_of, packed, parse};
+use crate::call::api::entity::Value as Stored;
 use crate::call::wire::encoding::NAMED_PREFIX;
 use ringwork_core::internal::value::have_same_bytes;
 use rmpv::Value;
@@ -12,10 +13,18 @@ use std::collections::BTreeMap;
 pub(crate) enum Difference {
     Dropped(String),
     Changed(String),
+    /// It is stored under an alias of this name, so an old leader would miss it after the next write.
+    Renamed(String),
+}
+
+/// Like [`between`], and also finds a renamed field of `T`.
+pub(crate) fn of_type<T: Stored>(stored: &[u8], rewritten: &[u8]) -> Option<Difference> {
+    between(stored, rewritten)
+        .or_else(|| super::renamed::first_with_alias::<T>(stored, rewritten).map(Difference::Renamed))
 }
 
 /// Compares a stored value with what this program writes after reading it. Added fields do not count.
-pub(crate) fn between(stored: &[u8], rewritten: &[u8]) -> Option<Difference> {
+fn between(stored: &[u8], rewritten: &[u8]) -> Option<Difference> {
     debug_assert_eq!(
         stored.starts_with(NAMED_PREFIX),
         rewritten.starts_with(NAMED_PREFIX),

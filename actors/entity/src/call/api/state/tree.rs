@@ -37,7 +37,7 @@ impl Format {
     }
 }
 
-pub(super) fn parse(bytes: &[u8]) -> Option<Value> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<Value> {
     let Some(json) = bytes.strip_prefix(JSON_PREFIX) else {
         return rmpv::decode::read_value(&mut bytes.strip_prefix(NAMED_PREFIX)?).ok();
     };
@@ -52,7 +52,7 @@ pub(super) fn packed(value: &Value) -> Vec<u8> {
 }
 
 /// The name of a field, or the key of a map, as JSON has it.
-pub(super) fn name_of(value: &Value) -> String {
+pub(crate) fn name_of(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

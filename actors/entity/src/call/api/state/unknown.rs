@@ -80,6 +80,26 @@ pub(super) fn first_with_a_value(given: &[u8], read: &[u8]) -> Option<String> {
     first
 }
 
+/// A value with the fields of both, if each has one that the other lacks.
+pub(super) fn union_if_each_has_more(stored: &[u8], rewritten: &[u8]) -> Option<Vec<u8>> {
+    let format = Format::of(stored).filter(|_| stored != rewritten)?;
+    let (stored_tree, rewritten_tree) = parse(stored).zip(parse(rewritten))?;
+    let add = |from: &Value, to: &Value| {
+        let mut has_added = false;
+        let union = carry_over(from, to, to.clone(), &mut |_, _| {
+            has_added = true;
+            true
+        });
+        has_added.then_some(union)
+    };
+
+    let union = add(&stored_tree, &rewritten_tree)?;
+    add(&rewritten_tree, &stored_tree)?;
+    let mut union = format.write(union);
+    ringwork_core::internal::value::inherit_wide_notes(&mut union, &[stored, rewritten]);
+    Some(union)
+}
+
 /// Bytes and lists of numbers may be the short form of a type that JSON has as a text.
 fn is_alike_in_json(value: &Value) -> bool {
     match value {

@@ -1,6 +1,7 @@
 //! Each kind of background work, step by step.
 
 use super::{Bench, SECOND, room};
+use crate::call::api::entity::Index;
 use crate::call::api::migration::Stepped;
 use crate::call::wire::protocol::{Fault, PresenceReport, Purpose, Scan, encoded};
 use crate::error::EntityError;
@@ -153,4 +154,19 @@ fn a_repeat_gets_its_reply_and_is_refused_once_the_receipt_has_expired() {
     assert_eq!(bench.finish(&mut receipts), 3);
     assert_eq!(bench.count(&[CALL_RECEIPT]), 0);
     assert!(matches!(receipts.receipt(&bench.group, &calls[0]), Err(Fault::ReceiptExpired(_))));
+}
+
+#[test]
+fn an_index_goes_on_only_with_variants_that_extend_the_last_ones() {
+    let index = Index::new("status", || 3).continuing(|| &[1, 2]);
+    for (stored, continued) in [
+        (&[1][..], Some(vec![1, 3])),
+        (&[1, 2], Some(vec![1, 2, 3])),
+        (&[1, 3, 4], Some(vec![1, 3])),
+        (&[1, 7], None),
+        (&[4], None),
+        (&[], None),
+    ] {
+        assert_eq!(index.continued(stored), continued, "{stored:?}");
+    }
 }

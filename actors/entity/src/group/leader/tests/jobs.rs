@@ -4,7 +4,7 @@ use super::{Bench, SECOND, room};
 use crate::group::leader::due_jobs::{Jobs, Starter, start_jobs};
 use crate::group::leader::led_group::LedGroup;
 use crate::group::leader::{queues, stored_jobs};
-use crate::store::jobs::Queued;
+use crate::store::jobs::{Beat, Queued, Repeat};
 use crate::store::rows::{AT_ONCE, Address, DUE, JOB};
 use ringwork_core::internal::shares::{Account, Accounts};
 use ringwork_core::module::outbox::Job;
@@ -133,4 +133,37 @@ fn only_the_first_message_of_a_queue_is_a_job() {
     bench.change(|group, changes| queues::leave_queue(group, &ann, &messages[0], changes));
     assert_eq!(batch(&bench, &messages[1]), ["two", "three"]);
     assert!(stored_jobs::has_job(&bench.group, &ann, &messages[1]).unwrap());
+}
+
+#[test]
+fn overdue_beats_outlast_their_schedule_unless_the_interval_restarts() {
+    let mut bench = Bench::new();
+    let begun_ms = bench.group.now_ms();
+    let set = |bench: &mut Bench, key: &str, first_ms: u64, beat: Beat| {
+        let timer = bench.timer(key, "tick", Duration::from_millis(beat.due_ms - bench.group.now_ms()));
+        bench.change(|group, changes| {
+            stored_jobs::set_interval(
+                group,
+                &room(key),
+                &timer,
+                Repeat::Interval(beat),
+                first_ms,
+                true,
+                changes,
+            )
+        });
+
+        let stored = stored_jobs::stored_job(&bench.group, &room(key).timer("tick")).unwrap().unwrap();
+        let (beats, next) = stored.beat.unwrap().pass(bench.group.now_ms()).unwrap();
+        [stored.job.due_ms().unwrap() - begun_ms, beats, next.due_ms() - begun_ms]
+    };
+    for key in ["ann", "bob"] {
+        set(&mut bench, key, 0, Beat { due_ms: begun_ms + 1000, period_ms: 1000 });
+    }
+    bench.host.pass(3 * SECOND + SECOND / 2);
+
+    let slower = Beat { due_ms: begun_ms + 60_000, period_ms: 60_000 };
+    assert_eq!(set(&mut bench, "ann", 0, slower), [1000, 3, 60_000]);
+    assert_eq!(set(&mut bench, "ann", 0, slower), [1000, 3, 60_000], "setting it again changes nothing");
+    assert_eq!(set(&mut bench, "bob", slower.due_ms, slower), [60_000, 1, 120_000]);
 }

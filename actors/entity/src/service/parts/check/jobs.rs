@@ -59,8 +59,12 @@ pub(super) fn check_action(
         let read = if let Some(check) = effects::check_of(name).filter(|_| service.is_empty()) {
             check(body)
         } else {
-            let lacking =
-                || format!("{service} has no method {name}; after a rename, add `#[formerly({name:?})]`");
+            let lacking = || {
+                format!(
+                    "{service} has no method {name}; after a rename, add `#[formerly({name:?})]`, and otherwise \
+                     cancel its calls with 'entities retire'"
+                )
+            };
             (method_of(kinds, service, name).ok_or_else(lacking)?.check_arguments)(body)
         };
         read.map_err(|why| format!("the arguments of {name} cannot be read: {why}"))

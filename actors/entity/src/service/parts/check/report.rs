@@ -22,7 +22,7 @@ pub(super) struct Checked {
 #[derive(Serialize)]
 struct Finding {
     entity: String,
-    /// For a warning, the first key that has it.
+    /// For a warning, the first key that has it. It is empty if the finding is about the whole entity.
     key: String,
     /// Such as `state`, or `timer "expiry"`.
     place: String,
@@ -41,14 +41,18 @@ struct Versions {
 
 pub(super) struct Report {
     pub(super) checked: Checked,
+    pub(super) has_compared_indexes: bool,
+    pub(super) has_compared_programs: bool,
+    /// The entities and places for whose types the running program could not make up a value.
+    pub(super) uncompared: Vec<String>,
     /// By the stored names of the entities.
     versions: BTreeMap<&'static str, Versions>,
     errors: Vec<Finding>,
     error_count: u64,
     errors_max: usize,
     requires_converted: bool,
-    /// By the entity and the detail.
-    warnings: BTreeMap<(String, String), Finding>,
+    /// By the entity and the detail, and by the place if the warning has no key.
+    warnings: BTreeMap<(String, String, String), Finding>,
     warning_count: u64,
 }
 
@@ -59,6 +63,9 @@ impl Report {
         });
         Self {
             checked: Checked::default(),
+            has_compared_indexes: false,
+            has_compared_programs: false,
+            uncompared: Vec::new(),
             versions: versions.collect(),
             errors: Vec::new(),
             error_count: 0,
@@ -69,33 +76,35 @@ impl Report {
         }
     }
 
-    fn finding(&self, address: &Address, place: &str, detail: String) -> Finding {
-        let entity = self.versions.get(address.entity()).map_or(address.entity(), |known| known.entity);
-        Finding {
-            entity: entity.to_owned(),
-            key: address.key().to_owned(),
-            place: place.to_owned(),
-            detail,
-            count: 1,
-        }
+    fn finding(&self, (entity, key): (&str, &str), place: &str, detail: String) -> Finding {
+        let entity = self.versions.get(entity).map_or(entity, |known| known.entity);
+        Finding { entity: entity.to_owned(), key: key.to_owned(), place: place.to_owned(), detail, count: 1 }
     }
 
     /// Something would fail after the deploy.
     pub(super) fn error(&mut self, address: &Address, place: &str, detail: String) {
         self.error_count += 1;
         if self.errors.len() < self.errors_max {
-            self.errors.push(self.finding(address, place, detail));
+            self.errors.push(self.finding(address.parts(), place, detail));
         }
     }
 
     /// Something would happen that the author may not have meant, or could not be checked.
     pub(super) fn warn(&mut self, address: &Address, place: &str, detail: String) {
+        self.add_warning(address.parts(), place, detail);
+    }
+
+    pub(super) fn warn_of_entity(&mut self, entity: &str, place: &str, detail: String) {
+        self.add_warning((entity, ""), place, detail);
+    }
+
+    fn add_warning(&mut self, (entity, key): (&str, &str), place: &str, detail: String) {
         self.warning_count += 1;
-        let name = (address.entity().to_owned(), detail);
+        let name = (entity.to_owned(), detail, if key.is_empty() { place.to_owned() } else { String::new() });
         if let Some(known) = self.warnings.get_mut(&name) {
             known.count += 1;
         } else if self.warnings.len() < WARNINGS_MAX {
-            let finding = self.finding(address, place, name.1.clone());
+            let finding = self.finding((entity, key), place, name.1.clone());
             self.warnings.insert(name, finding);
         }
     }
@@ -145,6 +154,9 @@ impl Report {
         let report = serde_json::json!({
             "safe": is_safe,
             "checked": self.checked,
+            "indexes_compared": self.has_compared_indexes,
+            "programs_compared": self.has_compared_programs,
+            "uncompared_types": self.uncompared,
             "entities": Vec::from_iter(self.versions.values()),
             "error_count": self.error_count,
             "errors": self.errors,
@@ -159,9 +171,10 @@ impl Report {
         let warnings = self.warnings.values().map(|finding| ("warning", finding));
         for (severity, Finding { entity, key, place, detail, count }) in errors.chain(warnings) {
             let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+            let key = if key.is_empty() { String::new() } else { format!(" {key:?}") };
             write_line(
                 output,
-                &printable(&format!("{severity:<8} {entity} {key:?}, {place}{others}: {detail}")),
+                &printable(&format!("{severity:<8} {entity}{key}, {place}{others}: {detail}")),
             )?;
         }
 
@@ -175,6 +188,18 @@ impl Report {
                 output,
                 &format!("{entity}, version {version}: keys that are not converted yet: {outdated_keys}"),
             )?;
+        }
+
+        for (is_compared, what) in
+            [(self.has_compared_indexes, "indexes"), (self.has_compared_programs, "programs")]
+        {
+            if !is_compared {
+                let why = "that needs a running cluster with ringwork 0.4.0 or later";
+                write_line(output, &format!("the {what} were not compared: {why}"))?;
+            }
+        }
+        for place in &self.uncompared {
+            write_line(output, &printable(&format!("not compared with the running program: {place}")))?;
         }
 
         let Checked { keys, elements, jobs, runs, replies } = self.checked;

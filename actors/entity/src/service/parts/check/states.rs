@@ -1,5 +1,6 @@
 //! Checks each key: its state, its elements, its index terms and its runs.
 
+use super::indexes::check_terms;
 use super::jobs::guarded;
 use super::replay::{Replayer, StoredKey};
 use super::report::Report;
@@ -8,7 +9,9 @@ use crate::call::api::collection::{Handle, Untyped};
 use crate::call::api::method::Kind;
 use crate::call::api::state::difference::Difference;
 use crate::call::api::{inspect, migration, state};
+use crate::service::admin::StoredIndexes;
 use crate::store::disk::parse;
+use crate::store::indexes::{self, Terms};
 use crate::store::jobs::StoredJob;
 use crate::store::rows::ELEMENT;
 use crate::store::runs::{Record, Run, Runs};
@@ -28,6 +31,7 @@ type Records = BTreeMap<u64, Vec<(Rc<str>, Record)>>;
 
 pub(super) struct States<'a> {
     rows: Keys<'a>,
+    stored_indexes: &'a StoredIndexes,
     kinds: &'a Kinds,
     replayer: Replayer<'a>,
     elements: Rc<View>,
@@ -39,8 +43,19 @@ fn split_element<'a>(row: &'a [u8], prefix: &[u8]) -> (u64, &'a [u8]) {
 }
 
 impl<'a> States<'a> {
-    pub(super) fn new(rows: Keys<'a>, kinds: &'a Kinds, replayer: Replayer<'a>) -> Result<Self, CliError> {
-        Ok(Self { rows, kinds, replayer, elements: Rc::new(View::in_memory().map_err(failed)?) })
+    pub(super) fn new(
+        rows: Keys<'a>,
+        stored_indexes: &'a StoredIndexes,
+        kinds: &'a Kinds,
+        replayer: Replayer<'a>,
+    ) -> Result<Self, CliError> {
+        Ok(Self {
+            rows,
+            stored_indexes,
+            kinds,
+            replayer,
+            elements: Rc::new(View::in_memory().map_err(failed)?),
+        })
     }
 
     /// Returns false after the last key.
@@ -75,7 +90,15 @@ impl<'a> States<'a> {
         let runs = runs.transpose().map_err(failed)?.unwrap_or_default().0;
         let (records, unloaded) = self.load(&key, &runs)?;
 
-        self.check_state(kind, &key, unloaded, report)?;
+        let computed = self.check_state(kind, &key, unloaded, report)?;
+        if let Some(computed) =
+            computed.filter(|_| !kind.indexes.is_empty() && !self.stored_indexes.indexes.is_empty())
+        {
+            let stored = self.rows.take(&indexes::terms(key.address.parts()), true)?;
+            let stored =
+                stored.map(|(_, value)| parse(&value)).transpose().map_err(failed)?.unwrap_or_default();
+            check_terms(self.stored_indexes, kind, &key.address, [&stored, &computed], report);
+        }
         self.check_runs(&key, runs, records, report)?;
         Ok(true)
     }
@@ -108,13 +131,14 @@ impl<'a> States<'a> {
         Ok((records, unloaded))
     }
 
+    /// Returns the index terms of the key, if they could be computed from all its elements.
     fn check_state(
         &self,
         kind: &Kind,
         key: &StoredKey,
         unloaded: Option<Bytes>,
         report: &mut Report,
-    ) -> Result<(), CliError> {
+    ) -> Result<Option<Terms>, CliError> {
         let address = &key.address;
         let access = key.access();
         let mut read_elements = Ok(None);
@@ -125,13 +149,25 @@ impl<'a> States<'a> {
 
         let (examined, mut ignored) = with_ignored_fields(|| guarded(examine));
         let of_elements = read_elements?;
+        let mut computed = None;
         match access.take_failure().map_or(examined, |failure| Err(failure.to_string())) {
-            Ok(of_state) => {
+            Ok((of_state, terms)) => {
+                computed = Some(terms);
                 let place = "state or element";
                 for difference in of_state.into_iter().chain(of_elements) {
                     match difference {
                         Difference::Dropped(field) if ignored.contains(&field) => {}
                         Difference::Dropped(field) => ignored.push(field),
+                        // With a higher version, no old node leads a key that a new one has written.
+                        Difference::Renamed(_) if migration::is_outdated(&key.state, kind.version) => {}
+                        Difference::Renamed(field) => report.warn(
+                            address,
+                            place,
+                            format!(
+                                "the field {field:?} is stored under an alias, so old nodes will take it for missing \
+                                 after the next write; raise the entity's version"
+                            ),
+                        ),
                         Difference::Changed(field) => report.warn(
                             address,
                             place,
@@ -151,7 +187,7 @@ impl<'a> States<'a> {
             let why = "its index terms, conversion and runs were checked with only the first 256 MiB of its elements";
             report.warn(address, "state", why.to_owned());
         }
-        Ok(())
+        Ok(computed.filter(|_| unloaded.is_none()))
     }
 
     /// Returns the first thing that a readable element would lose.
@@ -162,7 +198,7 @@ impl<'a> States<'a> {
         unloaded: Option<&Bytes>,
         report: &mut Report,
     ) -> Result<Option<Difference>, CliError> {
-        let first_lost = OnceCell::new();
+        let mut first_lost = None;
         let fields = OnceCell::new();
         let place = |collection: &Untyped| {
             let fields = fields.get_or_init(|| inspect::collections(&state::shown(&key.state), ""));
@@ -176,7 +212,10 @@ impl<'a> States<'a> {
             *found.entry(collection.handle().id).or_default() += 1;
             let checked = collection.check(name, stored);
             if let Ok(Some(lost)) = checked {
-                first_lost.get_or_init(|| lost);
+                // A rename can be harmless, and must not hide a loss.
+                if matches!(first_lost, None | Some(Difference::Renamed(_))) {
+                    first_lost = Some(lost);
+                }
             } else if let Err(why) = checked {
                 report.error(&key.address, &place(collection), why);
             }
@@ -210,7 +249,7 @@ impl<'a> States<'a> {
                 report.warn(&key.address, &place(collection), why);
             }
         }
-        Ok(first_lost.into_inner())
+        Ok(first_lost)
     }
 
     fn check_runs(

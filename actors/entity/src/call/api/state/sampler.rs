@@ -1,0 +1,362 @@
+//! Makes up values of a type of which only its `Deserialize` is known.
+//!
+//! The sampler answers whatever the type asks for. Where there are several answers, it records a choice. If the type
+//! refuses a value, the nearest choice moves on; after a success, enums and options do, until each variant was seen.
+
+use serde::de::value::{BorrowedStrDeserializer, Error};
+use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
+use std::collections::BTreeMap;
+
+const SAMPLES_MAX: usize = 64;
+const ATTEMPTS_MAX: usize = 512;
+/// The parts of one value.
+const STEPS_MAX: usize = 4096;
+const DEPTH_MAX: usize = 48;
+
+/// For the usual types that parse a text. The numbers are small, because a type may allocate by them.
+const TEXTS: [&str; 11] = [
+    "a",
+    "1",
+    "67e55044-10b1-426f-9247-bb680e5fe0c8",
+    "2026-01-02T03:04:05Z",
+    "2026-01-02T03:04:05",
+    "2026-01-02",
+    "03:04:05",
+    "192.0.2.1",
+    "192.0.2.1:80",
+    "https://example.com/",
+    "ann@example.com",
+];
+/// Two equal elements tell a list from a set.
+const LENGTHS: [usize; 3] = [2, 1, 0];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
+    Type(&'static str),
+    Field(usize),
+    Variant(usize),
+    Element,
+    Key,
+}
+
+struct Choice {
+    current: usize,
+    count: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Sampler {
+    /// After an error, it leads to the part that has failed.
+    path: Vec<Step>,
+    step_count: usize,
+    choices: BTreeMap<Vec<Step>, Choice>,
+    /// The enums and options of this attempt that have further variants.
+    unfinished: Vec<Vec<Step>>,
+}
+
+/// `attempt` deserializes one value from the sampler. The result is empty if the type takes none.
+pub(crate) fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> Vec<T> {
+    let mut sampler = Sampler::default();
+    let mut samples = Vec::new();
+
+    for _ in 0..ATTEMPTS_MAX {
+        sampler = Sampler { choices: sampler.choices, ..Sampler::default() };
+        let has_more = match attempt(&mut sampler) {
+            Some(sample) => {
+                samples.push(sample);
+                sampler.take_next_variants()
+            }
+            None => sampler.backtrack(),
+        };
+        if !has_more || samples.len() == SAMPLES_MAX {
+            break;
+        }
+    }
+    samples
+}
+
+impl Sampler {
+    fn choose(&mut self, count: usize) -> usize {
+        let choice = self.choices.entry(self.path.clone()).or_insert(Choice { current: 0, count });
+        choice.current.min(count.saturating_sub(1))
+    }
+
+    fn choose_variant(&mut self, count: usize) -> usize {
+        let variant = self.choose(count);
+        if variant + 1 < count && !self.unfinished.contains(&self.path) {
+            self.unfinished.push(self.path.clone());
+        }
+        variant
+    }
+
+    /// An enum keeps its variant until those inside it have shown all of theirs.
+    fn take_next_variants(&mut self) -> bool {
+        for path in &self.unfinished {
+            let has_inner = self.unfinished.iter().any(|other| other != path && other.starts_with(path));
+            if let Some(choice) = self.choices.get_mut(path).filter(|_| !has_inner) {
+                choice.current += 1;
+            }
+        }
+        !self.unfinished.is_empty()
+    }
+
+    fn backtrack(&mut self) -> bool {
+        (0..=self.path.len()).rev().any(|length| {
+            let open = self.choices.get_mut(&self.path[..length]).filter(|it| it.current + 1 < it.count);
+            open.map(|choice| choice.current += 1).is_some()
+        })
+    }
+
+    /// Returns the depth to go back to after a success.
+    fn enter(&mut self, step: Step) -> Result<usize, Error> {
+        let is_recursive =
+            matches!(step, Step::Type(_)) && self.path.iter().filter(|it| **it == step).count() > 1;
+        self.step_count += 1;
+        if is_recursive || self.step_count > STEPS_MAX || self.path.len() >= DEPTH_MAX {
+            return Err(Error::custom("the sample is too large"));
+        }
+
+        self.path.push(step);
+        Ok(self.path.len() - 1)
+    }
+
+    fn within<T>(
+        &mut self,
+        step: Step,
+        read: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let depth = self.enter(step)?;
+        read(self).inspect(|_| self.path.truncate(depth))
+    }
+
+    fn parts(&mut self, count: usize, step: fn(usize) -> Step) -> Parts<'_> {
+        Parts { sampler: self, positions: 0..count, step }
+    }
+}
+
+/// The elements of a list, the entries of a map, or the fields of a struct.
+struct Parts<'a> {
+    sampler: &'a mut Sampler,
+    positions: std::ops::Range<usize>,
+    step: fn(usize) -> Step,
+}
+
+impl<'de> de::SeqAccess<'de> for Parts<'_> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        let step = self.positions.next().map(self.step);
+        step.map(|step| self.sampler.within(step, |sampler| seed.deserialize(sampler))).transpose()
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Parts<'_> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.sampler.within(Step::Element, |sampler| seed.deserialize(sampler))
+    }
+}
+
+struct Variant<'a>(&'a mut Sampler, &'static str);
+
+impl<'de, 'a> de::EnumAccess<'de> for Variant<'a> {
+    type Error = Error;
+    type Variant = &'a mut Sampler;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), Error> {
+        Ok((seed.deserialize(BorrowedStrDeserializer::new(self.1))?, self.0))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for &mut Sampler {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(count, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(fields.len(), visitor)
+    }
+}
+
+macro_rules! constants {
+    ($($request:ident: $visit:ident($($value:expr)?),)*) => {
+        $(fn $request<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            visitor.$visit($($value)?)
+        })*
+    };
+}
+
+macro_rules! signed {
+    ($($request:ident)*) => {
+        $(fn $request<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            visitor.visit_i64([-1, 1][self.choose(2)])
+        })*
+    };
+}
+
+impl<'de> Deserializer<'de> for &mut Sampler {
+    type Error = Error;
+
+    constants! {
+        deserialize_bool: visit_bool(true),
+        deserialize_u8: visit_u64(1),
+        deserialize_u16: visit_u64(1),
+        deserialize_u32: visit_u64(1),
+        deserialize_u64: visit_u64(1),
+        deserialize_u128: visit_u64(1),
+        deserialize_f32: visit_f32(0.1),
+        deserialize_f64: visit_f64(0.1),
+        deserialize_char: visit_char('a'),
+        deserialize_bytes: visit_bytes(&[1; 16]),
+        deserialize_byte_buf: visit_bytes(&[1; 16]),
+        deserialize_identifier: visit_str(TEXTS[0]),
+        deserialize_unit: visit_unit(),
+        deserialize_ignored_any: visit_unit(),
+    }
+    signed!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128);
+
+    /// A `Map` and a `Log` ask in this way, and take a list of their elements.
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.choose(2 + LENGTHS.len()) {
+            0 => visitor.visit_str(TEXTS[0]),
+            1 => visitor.visit_u64(1),
+            later => visitor.visit_seq(self.parts(LENGTHS[later - 2], |_| Step::Element)),
+        }
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_borrowed_str(TEXTS[self.choose(TEXTS.len())])
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.choose_variant(2) {
+            0 => self.within(Step::Element, |sampler| visitor.visit_some(sampler)),
+            _ => visitor.visit_none(),
+        }
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let count = LENGTHS[self.choose(LENGTHS.len())];
+        visitor.visit_seq(self.parts(count, |_| Step::Element))
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let count = 1 - self.choose(2);
+        visitor.visit_map(self.parts(count, |_| Step::Key))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(self.parts(count, Step::Field))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        count: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.within(Step::Type(name), |sampler| sampler.deserialize_tuple(count, visitor))
+    }
+
+    /// The names include aliases, so a struct takes its fields by position, and stops after its last one.
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.deserialize_tuple_struct(name, fields.len(), visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.within(Step::Type(name), |sampler| {
+            let position = sampler.choose_variant(variants.len());
+            let variant = variants.get(position).ok_or_else(|| Error::custom("the enum is empty"))?;
+            sampler.within(Step::Variant(position), |sampler| visitor.visit_enum(Variant(sampler, variant)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde::de::DeserializeOwned;
+    use serde::{Deserialize, Serialize};
+    use serde_json::{Value, json};
+    use std::net::Ipv4Addr;
+
+    fn samples<T: Serialize + DeserializeOwned>() -> Value {
+        json!(collect(|sampler| T::deserialize(sampler).ok()))
+    }
+
+    #[derive(Serialize, Deserialize)]
+    enum Payment {
+        Card { is_stored: Option<bool> },
+        Cash,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Folder {
+        #[serde(alias = "address")]
+        owner: Ipv4Addr,
+        inner: Option<Box<Folder>>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Only,
+    }
+
+    #[test]
+    fn each_variant_is_seen_at_any_depth() {
+        assert_eq!(
+            samples::<(Payment, Option<i8>)>(),
+            json!([[{ "Card": { "is_stored": true } }, -1], [{ "Card": { "is_stored": null } }, null], ["Cash", null]])
+        );
+    }
+
+    #[test]
+    fn a_parsed_text_is_found_and_a_recursion_ends() {
+        let leaf = json!({ "owner": "192.0.2.1", "inner": null });
+        assert_eq!(samples::<Folder>(), json!([{ "owner": "192.0.2.1", "inner": leaf }, leaf]));
+    }
+
+    #[test]
+    fn a_type_that_takes_no_sample_is_left_out_where_that_is_possible() {
+        assert_eq!(samples::<Tagged>(), json!([]));
+        assert_eq!(samples::<(u8, Vec<Tagged>)>(), json!([[1, []]]));
+    }
+}
