@@ -1,5 +1,5 @@
-//! Two releases of a billing service. `bills` has safe changes and the chosen rows of [`changes`]. Each other entity has
-//! changes that are not safe.
+//! Two releases of a billing service. `bills` has safe changes and the chosen rows of [`changes`]. Each other entity
+//! has changes that are not safe, and so has the effect.
 
 pub(crate) mod changes;
 
@@ -60,6 +60,10 @@ macro_rules! release {
             }
         }
 
+        impl Effect for Letter {
+            const NAME: &'static str = "letter";
+        }
+
         impl Line {
             pub(crate) fn of(cents: Cents) -> Self {
                 let mut line = Self::default();
@@ -81,6 +85,7 @@ macro_rules! release {
 
         pub(crate) fn add(modules: Modules) -> Modules {
             let modules = modules.entity::<Bill>().entity::<Cart>().entity::<Dunning>().entity::<Stock>();
+            let modules = modules.effect(async |_: Letter, _| Ok(()));
             modules.routes(|app| _ = app.route("/pay/{key}/{once}", web::post().to(handler)))
         }
     };
@@ -114,6 +119,11 @@ pub(crate) mod old {
         collections: changes::OldCollections,
     }
 
+    #[derive(Serialize, Deserialize)]
+    struct Letter {
+        to: Option<String>,
+    }
+
     release!(entity("bills"), fn confirm; ;);
 
     #[derive(Default, Serialize, Deserialize)]
@@ -125,6 +135,10 @@ pub(crate) mod old {
     impl Stock {
         fn add(&mut self, boxes: u64) {
             self.boxes += boxes;
+        }
+
+        fn count(&self) -> u64 {
+            self.boxes
         }
     }
 
@@ -215,12 +229,17 @@ pub(crate) mod new {
         collections: changes::NewCollections,
     }
 
+    #[derive(Serialize, Deserialize)]
+    struct Letter {
+        address: Option<String>,
+    }
+
     release!(
         entity("invoices", formerly = "bills"), formerly("confirm"), fn acknowledge;
         tip: u64, reference: Option<String>; 0, None
     );
 
-    /// It stands for all migrations, because each raises the version. Its method also needs another argument.
+    /// It stands for all migrations, because each raises the version. Its methods have changed, too.
     #[derive(Default, Serialize, Deserialize)]
     pub(crate) struct Stock {
         #[serde(alias = "boxes")]
@@ -231,6 +250,10 @@ pub(crate) mod new {
     impl Stock {
         fn add(&mut self, boxes: u64, size: u64) {
             self.units += boxes * size;
+        }
+
+        fn count(&mut self) -> u64 {
+            std::mem::take(&mut self.units)
         }
     }
 

@@ -220,7 +220,10 @@ fn the_check_names_each_change_that_is_not_safe() {
         "warnings: dunnings arguments of remind",
         "warnings: dunnings index by_age",
         "warnings: dunnings index by_week",
+        "warnings: dunnings POST /dunnings/{key}/begin",
+        "warnings: effects effect letter",
         "warnings: stocks arguments of add",
+        "warnings: stocks arguments of count",
         "warnings: stocks type of the state",
     ];
     assert_eq!(findings(&node, ""), expected.map(str::to_owned).into());

@@ -1,7 +1,7 @@
 //! Each change of a type that docs/new-version.md lists. The old release has the left type of a row. The new release
 //! has the right one if the row is chosen, so one program can make any set of these changes.
 
-use ringwork::entities::{Log, Map};
+use ringwork::entities::{Log, Map, Ordered};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -61,11 +61,16 @@ types! {
     struct Renamed { first: String, family: Option<String> }
     #[serde(deny_unknown_fields)] struct Strict { first: String }
     struct Number(u64);
-    enum Two { #[default] Open, Paid }
-    enum Swapped { Paid, #[default] Open }
+    #[derive(Ordered)] enum Two { #[default] Open, Paid }
+    #[derive(Ordered)] enum Swapped { Paid, #[default] Open }
     enum Three { #[default] Open, Paid, Void }
+    enum Five<T> { #[default] None, A(T), B(T), C(T), D(T), E(T) }
+    enum Last<Before, T> { #[default] None, Before(Before), Last(T) }
     enum Other { #[default] Open, Paid, #[serde(other)] Unknown }
 }
+
+/// It has more than eighty values before those of `T`.
+type Wide<T> = Last<Five<Five<Three>>, T>;
 
 /// Makes a struct for each release, with a field for each row, and a list of the rows with whether each is safe.
 macro_rules! table {
@@ -94,7 +99,8 @@ table! {
     add_default: Name => WithDefault, true;
     add_required: Name => Full, false;
     add_to_strict: Strict => WithOption, false;
-    remove_option: WithOption => Name, true;
+    remove_argument: WithOption => Name, false;
+    remove_late_variant: Wide<Three> => Wide<Two>, false;
     remove_required: Full => Name, false;
     rename_with_alias: WithOption => Aliased, false;
     rename_without_alias: WithOption => Renamed, false;
@@ -123,6 +129,9 @@ table! {
     change_map_key: Map<u64, u64> => Map<String, u64>, false;
     add_to_element: Log<Name> => Log<WithOption>, true;
     change_element: Log<u64> => Log<f64>, false;
+    remove_option: WithOption => Name, true;
+    add_within_list: Vec<Name> => Vec<WithOption>, false;
+    reorder_map_key: Map<Two, u64> => Map<Swapped, u64>, false;
     list_to_log: Vec<u64> => Log<u64>, false;
 }
 

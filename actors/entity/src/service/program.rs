@@ -1,7 +1,7 @@
 //! The routes by which the check before a deploy learns what the running program writes, and what it can read.
 
 use crate::call::api::method::Kind;
-use crate::call::api::samples::{SAMPLED_BYTES_MAX, Sample, Sampled};
+use crate::call::api::samples::{Sample, Sampled};
 use crate::service::admin::consensus;
 use crate::store::view::View;
 use actix_web::HttpRequest;
@@ -10,6 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::Api;
 use ringwork_http::front::{AppState, Problem, only_get, only_post};
+use ringwork_server::command::effects;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -18,10 +19,9 @@ use std::rc::Rc;
 
 pub(crate) const PROGRAM: &str = "/admin/backup/entities/program";
 pub(crate) const TRIAL: &str = "/admin/backup/entities/trial";
-/// Base64 and added fields make the samples longer.
-const TRIAL_BYTES_MAX: usize = 4 * SAMPLED_BYTES_MAX;
+const TRIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Where an entity has a type of its author. A method has the name that other nodes know it by.
+/// Where a program has a type of its author. A method has the name that other nodes know it by.
 #[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TypePlace {
@@ -29,21 +29,24 @@ pub(crate) enum TypePlace {
     Arguments(String),
     Reply(String),
     Workflow(String),
+    /// It belongs to no entity.
+    Effect(String),
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct MadeUpValue {
     /// In base64.
     encoded: String,
-    /// The paths of its fields that are a `Map` or a `Log`.
-    collections: Vec<String>,
+    /// The same with handles in place of collections, if it has any.
+    stored: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningType {
     pub(crate) place: TypePlace,
-    /// It is empty if no value could be made up.
     pub(crate) samples: Vec<MadeUpValue>,
+    /// Whether they show all parts of the type.
+    pub(crate) is_complete: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -52,18 +55,22 @@ pub(crate) struct RunningEntity {
     pub(crate) name: String,
     pub(crate) version: u32,
     pub(crate) workflow_versions: BTreeMap<String, u32>,
+    pub(crate) writing_methods: Vec<String>,
+    pub(crate) routes: Vec<String>,
     pub(crate) types: Vec<RunningType>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningProgram {
     pub(crate) entities: Vec<RunningEntity>,
+    pub(crate) effects: Vec<RunningType>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TrialOrder {
-    pub(crate) entity: String,
+    /// Null for an effect.
+    pub(crate) entity: Option<String>,
     pub(crate) place: TypePlace,
     pub(crate) values: Vec<MadeUpValue>,
 }
@@ -81,26 +88,35 @@ impl fmt::Display for TypePlace {
             Self::Arguments(method) => write!(f, "arguments of {method}"),
             Self::Reply(method) => write!(f, "reply of {method}"),
             Self::Workflow(name) => write!(f, "workflow {name}"),
+            Self::Effect(name) => write!(f, "effect {name}"),
         }
     }
 }
 
 impl From<Sample> for MadeUpValue {
-    fn from(Sample { encoded, collections }: Sample) -> Self {
-        Self { encoded: BASE64_STANDARD.encode(encoded), collections }
+    fn from(Sample { encoded, stored }: Sample) -> Self {
+        Self { encoded: BASE64_STANDARD.encode(encoded), stored: stored.map(|it| BASE64_STANDARD.encode(it)) }
     }
 }
 
 impl MadeUpValue {
     pub(crate) fn decode(&self) -> Result<Sample, base64::DecodeError> {
-        Ok(Sample { encoded: BASE64_STANDARD.decode(&self.encoded)?, collections: self.collections.clone() })
+        let stored = self.stored.as_ref().map(|stored| BASE64_STANDARD.decode(stored)).transpose()?;
+        Ok(Sample { encoded: BASE64_STANDARD.decode(&self.encoded)?, stored })
     }
 }
 
 impl TypePlace {
-    pub(crate) fn type_in(&self, kind: &Kind) -> Option<Sampled> {
-        types_of(kind).into_iter().find(|(place, _)| place == self).map(|(_, sampled)| sampled)
+    /// Looks in an entity, or else among the effects.
+    pub(crate) fn type_in(&self, kind: Option<&Kind>) -> Option<Sampled> {
+        let types = kind.map_or_else(types_of_effects, types_of);
+        types.into_iter().find(|(place, _)| place == self).map(|(_, sampled)| sampled)
     }
+}
+
+fn types_of_effects() -> Vec<(TypePlace, Sampled)> {
+    let effects = effects::registered().into_iter();
+    effects.map(|(name, effect)| (TypePlace::Effect(name.to_owned()), Sampled::Effect(effect))).collect()
 }
 
 fn types_of(kind: &Kind) -> Vec<(TypePlace, Sampled)> {
@@ -145,17 +161,27 @@ async fn show_program(state: Data<AppState>, request: HttpRequest) -> Result<Jso
     let kinds = Vec::from_iter(consensus(&state)?.local.entities.values().copied());
 
     off_thread(move |empty| {
-        let sample = |(place, sampled): (TypePlace, Sampled)| RunningType {
-            place,
-            samples: sampled.samples(empty).into_iter().map(MadeUpValue::from).collect(),
+        let sample = |(place, sampled): (TypePlace, Sampled)| {
+            let (samples, is_complete) = sampled.samples(empty);
+            RunningType { place, samples: samples.into_iter().map(MadeUpValue::from).collect(), is_complete }
         };
         let describe = |kind: &Kind| RunningEntity {
             name: kind.name.to_owned(),
             version: kind.version,
             workflow_versions: kind.workflows.iter().map(|it| (it.name.to_owned(), it.version)).collect(),
+            writing_methods: kind
+                .methods
+                .iter()
+                .filter(|it| it.writes)
+                .map(|it| it.name.to_owned())
+                .collect(),
+            routes: (kind.offers)(),
             types: types_of(kind).into_iter().map(sample).collect(),
         };
-        RunningProgram { entities: kinds.iter().map(describe).collect() }
+        RunningProgram {
+            entities: kinds.iter().map(describe).collect(),
+            effects: types_of_effects().into_iter().map(sample).collect(),
+        }
     })
     .await
 }
@@ -171,15 +197,17 @@ async fn try_reading(
     let TrialOrder { entity, place, values } =
         input::json(&request, &body, r#"{"entity": "accounts", "place": "state", "values": []}"#)?;
 
-    let sampled = consensus(&state)?.local.entities.get(entity.as_str()).and_then(|kind| place.type_in(kind));
+    let kind = consensus(&state)?.local.entities.get(entity.as_deref().unwrap_or_default()).copied();
+    let sampled = place.type_in(kind.as_ref());
     let sampled = sampled.ok_or_else(|| {
         Problem::bad_request("bad-body", format!("{PROGRAM} lists no such entity and place"))
     })?;
     let samples: Result<Vec<_>, _> = values.iter().map(MadeUpValue::decode).collect();
-    let samples = samples.map_err(|_| Problem::bad_request("bad-body", "`encoded` takes base64"))?;
+    let samples =
+        samples.map_err(|_| Problem::bad_request("bad-body", "the values are written in base64"))?;
 
     off_thread(move |empty| TrialResult {
-        failure: samples.iter().find_map(|sample| sampled.rewrite(&sample.encoded, empty).err()),
+        failure: samples.iter().find_map(|sample| sampled.rewrite(sample, empty).err()),
     })
     .await
 }

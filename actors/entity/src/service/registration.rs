@@ -62,6 +62,7 @@ pub(crate) fn kind_of<E: Registered>() -> Kind {
         repair_element: Method::repair_element::<E>(),
         examine: crate::call::api::method::maintenance::examine::<E>,
         state_type: const { &Sampled::of::<E::State>() },
+        offers: super::routes::offers::<E>,
         presence: E::PRESENCE,
         workflows: E::WORKFLOWS,
         type_id: TypeId::of::<E>(),

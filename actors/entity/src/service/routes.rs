@@ -209,6 +209,29 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
     }
 }
 
+/// Its routes, and those of them that are open to visitors. Other releases compare these texts, so they must not change.
+pub(crate) fn offers<E: Registered>() -> Vec<String> {
+    let mut offers = Vec::new();
+    let mut add = |route: String, is_open: bool| {
+        offers.extend(is_open.then(|| format!("{route} for visitors")));
+        offers.push(route);
+    };
+
+    for entity in names(E::PRESENT_NAME, E::NAME) {
+        for route in E::ROUTES {
+            let verb = if route.writes { "POST" } else { "GET" };
+            for name in names(route.name, route.former_name) {
+                add(format!("{verb} {}", path(entity, name)), route.open.is_some());
+            }
+        }
+        E::INDEX_ROUTES.iter().for_each(|route| add(format!("GET /{entity}/{}", route.index.name), false));
+        if E::HAS_EVENTS_ROUTE {
+            add(format!("GET {}", path(entity, "events")), !matches!(E::EVENTS.0, Allow::Nobody));
+        }
+    }
+    offers
+}
+
 /// Grants keep the name under which the entity is stored.
 pub(crate) fn permission<E: Registered>(route: &Route) -> Option<Needed> {
     let [entity, key, rest @ ..] = route.parts else { return None };

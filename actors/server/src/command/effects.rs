@@ -1,20 +1,48 @@
 //! The types of a program's effects, for commands that check stored ones. A command has no node that it could ask.
 
-use ringwork_core::internal::value;
+use ringwork_core::internal::value::{self, sampler::Sampler};
 use ringwork_core::module::outbox::Effect;
 use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+/// More than any decoder takes.
+const NESTING_MAX: usize = 256;
+
 type Check = fn(&[u8]) -> Result<(), String>;
 
-static EFFECTS: Mutex<BTreeMap<&str, Check>> = Mutex::new(BTreeMap::new());
+/// An effect without its type. Nothing here runs it.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct EffectType {
+    check: Check,
+    /// Makes up a value, and encodes it.
+    pub make: fn(&mut Sampler) -> Result<Vec<u8>, String>,
+    /// Decodes a value, and encodes it again.
+    pub rewrite: fn(&[u8]) -> Result<Vec<u8>, String>,
+}
+
+static EFFECTS: Mutex<BTreeMap<&str, EffectType>> = Mutex::new(BTreeMap::new());
+
+fn encode(effect: &impl Effect) -> Result<Vec<u8>, String> {
+    value::encode_unchecked(effect, NESTING_MAX).map_err(|error| error.to_string())
+}
 
 pub(crate) fn register<E: Effect>() {
-    locked(&EFFECTS).insert(E::NAME, |body| value::read::<E>(body).map(drop));
+    let effect = EffectType {
+        check: |body| value::read::<E>(body).map(drop),
+        make: |sampler| encode(&E::deserialize(sampler).map_err(|error| error.to_string())?),
+        rewrite: |body| encode(&value::read::<E>(body)?),
+    };
+    locked(&EFFECTS).insert(E::NAME, effect);
 }
 
 /// What decodes a stored effect without running it; `None` if no effect of this name is registered.
 pub fn check_of(name: &str) -> Option<Check> {
-    locked(&EFFECTS).get(name).copied()
+    locked(&EFFECTS).get(name).map(|effect| effect.check)
+}
+
+/// The effects of this program, by their names.
+pub fn registered() -> BTreeMap<&'static str, EffectType> {
+    locked(&EFFECTS).clone()
 }

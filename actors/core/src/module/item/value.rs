@@ -9,6 +9,7 @@
 pub(crate) mod compact;
 mod notes;
 mod reader;
+pub mod sampler;
 #[cfg(test)]
 mod tests;
 mod tokens;

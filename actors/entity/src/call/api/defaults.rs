@@ -2,15 +2,22 @@
 //!
 //! A typed caller sends all arguments that its program knows. After a deploy has added `tip: 0`, the repeat of a call
 //! must still match its receipt, also after a rollback. So the digest of such a call leaves the defaults out.
+//! It also sorts the sets, because a `HashSet` that is built again has another order.
 
-use crate::call::api::entity::Message;
-use crate::call::wire::encoding::JSON_PREFIX;
+use crate::call::api::entity::{Message, Value as Stored};
+use crate::call::api::state::for_digest;
+use crate::call::api::state::tree::{name_of, packed, parse};
+use crate::call::wire::encoding::{JSON_PREFIX, NAMED_PREFIX, named};
 use ringwork_core::internal::value;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-/// Each field takes a trial, which decodes all arguments. So only this many are tried, the outer ones first.
-const FIELDS_TRIED_MAX: usize = 128;
+/// Each trial decodes all arguments, so there are only this many for defaults, and as many for sets.
+const TRIALS_MAX: usize = 128;
+/// The header of a client cannot have more.
+const SENDERS_PATHS_MAX: usize = HEADER_BYTES_MAX / 4;
+/// The fields of one name are tried together, and up to this many also one by one.
+const SEPARATE_TRIALS_MAX: usize = 32;
 /// The fields within larger arguments are not tried.
 const NESTED_BYTES_MAX: usize = 64 * 1024;
 /// Proxies refuse long headers.
@@ -24,7 +31,7 @@ pub(crate) type Path = Vec<String>;
 /// The arguments of a method, without their types.
 pub(crate) struct Defaults {
     required: &'static [&'static str],
-    /// Decodes them, and writes them as JSON.
+    /// Decodes them, and writes them as JSON, or else as MessagePack.
     reread: fn(&[u8]) -> Option<Vec<u8>>,
 }
 
@@ -53,76 +60,225 @@ fn without<'a>(value: &Value, paths: impl IntoIterator<Item = &'a Path>) -> Valu
     value
 }
 
-/// The paths sort by their depth, which is the first of each pair.
-fn add_paths(value: &Value, outer: &[String], depth_max: usize, paths: &mut BTreeSet<(usize, Path)>) {
-    match value {
-        Value::Array(elements) => elements.iter().for_each(|it| add_paths(it, outer, depth_max, paths)),
-        Value::Object(fields) if outer.len() < depth_max => {
-            for (name, value) in fields {
-                let path = [outer, std::slice::from_ref(name)].concat();
-                add_paths(value, &path, depth_max, paths);
-                paths.insert((path.len(), path));
+/// Calls `change` with each struct that has the field at the path, and with the place of that field.
+fn edit(
+    tree: &mut rmpv::Value,
+    path: &[String],
+    change: &dyn Fn(&mut Vec<(rmpv::Value, rmpv::Value)>, usize),
+) {
+    match (tree, path) {
+        (rmpv::Value::Array(elements), _) => {
+            elements.iter_mut().for_each(|element| edit(element, path, change))
+        }
+        (rmpv::Value::Map(fields), [name, rest @ ..]) => {
+            match fields.iter().position(|it| name_of(&it.0) == *name) {
+                Some(place) if rest.is_empty() => change(fields, place),
+                Some(place) => edit(&mut fields[place].1, rest, change),
+                None => {}
             }
         }
         _ => {}
     }
 }
 
+/// Calls `change` with each list at the path.
+fn edit_json(value: &mut Value, path: &[String], change: fn(&mut Vec<Value>)) {
+    match (value, path) {
+        (Value::Array(elements), []) => change(elements),
+        (Value::Array(elements), _) => {
+            elements.iter_mut().for_each(|element| edit_json(element, path, change))
+        }
+        (value, [name, rest @ ..]) => {
+            value.get_mut(name).into_iter().for_each(|it| edit_json(it, rest, change))
+        }
+        _ => {}
+    }
+}
+
+/// Adds each path with the most fields of any object on the way to it.
+fn add_paths(
+    value: &Value,
+    outer: &[String],
+    width: usize,
+    depth_max: usize,
+    paths: &mut BTreeMap<Path, usize>,
+) {
+    match value {
+        Value::Array(elements) => {
+            elements.iter().for_each(|it| add_paths(it, outer, width, depth_max, paths))
+        }
+        Value::Object(fields) if outer.len() < depth_max => {
+            for (name, value) in fields {
+                let path = [outer, std::slice::from_ref(name)].concat();
+                add_paths(value, &path, width.max(fields.len()), depth_max, paths);
+                paths.insert(path, width.max(fields.len()));
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The paths in groups with the same depth and last name, such as one field in all values of a map. The outer ones
+/// come first. The keys of a large map must not use up the trials, so they are the first to be left out.
+fn grouped_paths(value: &Value, depth_max: usize) -> Vec<Vec<Path>> {
+    let mut paths = BTreeMap::new();
+    add_paths(value, &[], 0, depth_max, &mut paths);
+
+    let mut groups = BTreeMap::<_, (usize, Vec<Path>)>::new();
+    for (path, width) in paths {
+        let group = groups.entry((path.len(), path.last().cloned())).or_insert((width, Vec::new()));
+        group.1.push(path);
+    }
+
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|(width, paths)| width / paths.len());
+    groups.truncate(TRIALS_MAX);
+    groups.sort_by_key(|(_, paths)| paths[0].len());
+    groups.into_iter().map(|(_, paths)| paths).collect()
+}
+
+fn is_long_list(value: &Value) -> bool {
+    value.as_array().is_some_and(|elements| elements.len() > 1)
+}
+
 fn has_fields(value: &Value) -> bool {
     value.is_object() || value.as_array().is_some_and(|elements| elements.iter().any(has_fields))
 }
 
+fn reread<M: Stored>(encoded: &[u8]) -> Option<Vec<u8>> {
+    let message = value::read::<M>(encoded).ok()?;
+    let mut json = JSON_PREFIX.to_vec();
+    serde_json::to_writer(&mut json, &message).map(|()| json).or_else(|_| named(&message)).ok()
+}
+
+/// Arguments as this program writes them.
+struct Whole {
+    value: Value,
+    /// Only for what JSON cannot hold, such as a map with tuples as its keys.
+    tree: Option<rmpv::Value>,
+}
+
+impl Whole {
+    fn without(&self, paths: &[Path]) -> Vec<u8> {
+        let Some(mut tree) = self.tree.clone() else { return as_json(&without(&self.value, paths)) };
+        paths.iter().for_each(|path| edit(&mut tree, path, &|fields, place| _ = fields.remove(place)));
+        [NAMED_PREFIX, &packed(&tree)].concat()
+    }
+
+    /// With the first element of each list at the path once more.
+    fn with_duplicates(&self, path: &[String]) -> Vec<u8> {
+        let Some(mut tree) = self.tree.clone() else {
+            let mut value = self.value.clone();
+            edit_json(&mut value, path, |elements| elements.extend(elements.first().cloned()));
+            return as_json(&value);
+        };
+
+        edit(&mut tree, path, &|fields, place| {
+            if let rmpv::Value::Array(elements) = &mut fields[place].1 {
+                elements.extend(elements.first().cloned());
+            }
+        });
+        [NAMED_PREFIX, &packed(&tree)].concat()
+    }
+}
+
+fn as_json(value: &Value) -> Vec<u8> {
+    [JSON_PREFIX, value.to_string().as_bytes()].concat()
+}
+
+fn depth_max_for(encoded: &[u8]) -> usize {
+    if encoded.len() > NESTED_BYTES_MAX { 1 } else { usize::MAX }
+}
+
 impl Defaults {
     pub(crate) const fn of<M: Message>() -> Self {
-        Self {
-            required: M::REQUIRED_NAMES,
-            reread: |encoded| serde_json::to_vec(&value::read::<M>(encoded).ok()?).ok(),
-        }
+        Self { required: M::REQUIRED_NAMES, reread: reread::<M> }
     }
 
     /// If not, the arguments have only one form. That saves most calls the trials. A digest leaves nulls out anyway.
     pub(crate) fn may_be_among(&self, arguments: &Value) -> bool {
         let may_have_one = |(name, value): (&String, &Value)| {
-            has_fields(value) || !value.is_null() && !self.required.contains(&name.as_str())
+            has_fields(value)
+                || is_long_list(value)
+                || !value.is_null() && !self.required.contains(&name.as_str())
         };
         arguments.as_object().is_some_and(|fields| fields.iter().any(may_have_one))
     }
 
-    fn read(&self, encoded: &[u8]) -> Option<Value> {
-        serde_json::from_slice(&(self.reread)(encoded)?).ok()
+    fn read(&self, encoded: &[u8]) -> Option<Whole> {
+        let written = (self.reread)(encoded)?;
+        Some(match written.strip_prefix(JSON_PREFIX) {
+            Some(json) => Whole { value: serde_json::from_slice(json).ok()?, tree: None },
+            None => Whole { value: for_digest(&written), tree: parse(&written) },
+        })
     }
 
     /// The fields that have the same value if they are left out.
     fn find(&self, encoded: &[u8], depth_max: usize) -> Vec<Path> {
         let Some(whole) = self.read(encoded) else { return Vec::new() };
-        let mut paths = BTreeSet::new();
-        add_paths(&whole, &[], depth_max, &mut paths);
+        let try_without = |paths: &[Path]| {
+            let read = self.read(&whole.without(paths))?;
+            let is_same = |path: &&Path| values_at(&read.value, path) == values_at(&whole.value, path);
+            Some(Vec::from_iter(paths.iter().filter(is_same).cloned()))
+        };
 
         let mut found = Vec::<Path>::new();
-        for (depth, path) in paths.into_iter().take(FIELDS_TRIED_MAX) {
-            let is_required = depth == 1 && self.required.contains(&path[0].as_str());
-            if is_required || found.iter().any(|outer| path.starts_with(outer)) {
+        for mut paths in grouped_paths(&whole.value, depth_max) {
+            paths.retain(|path| {
+                let is_required = path.len() == 1 && self.required.contains(&path[0].as_str());
+                !is_required && !found.iter().any(|outer| path.starts_with(outer))
+            });
+            if paths.is_empty() {
                 continue;
             }
 
-            let shorter = [JSON_PREFIX, without(&whole, [&path]).to_string().as_bytes()].concat();
-            if self.read(&shorter).is_some_and(|read| values_at(&read, &path) == values_at(&whole, &path)) {
-                found.push(path);
+            // Different structs can have a field of the same name, of which only some have a default.
+            match try_without(&paths) {
+                Some(defaults) => found.extend(defaults),
+                None if (2..=SEPARATE_TRIALS_MAX).contains(&paths.len()) => {
+                    found.extend(paths.chunks(1).filter_map(try_without).flatten())
+                }
+                None => {}
             }
         }
         found
     }
 
-    fn find_nested(&self, encoded: &[u8]) -> Vec<Path> {
-        self.find(encoded, if encoded.len() > NESTED_BYTES_MAX { 1 } else { usize::MAX })
+    /// The lists that drop a duplicate, the inner ones first.
+    fn find_sets(&self, encoded: &[u8]) -> Vec<Path> {
+        let Some(whole) = self.read(encoded) else { return Vec::new() };
+        let count_at = |value: &Value, path: &[String]| -> usize {
+            values_at(value, path).into_iter().filter_map(Value::as_array).map(Vec::len).sum()
+        };
+        let is_set = |path: &Path| {
+            let read = self.read(&whole.with_duplicates(path));
+            read.is_some_and(|read| count_at(&read.value, path) == count_at(&whole.value, path))
+        };
+
+        let paths = grouped_paths(&whole.value, depth_max_for(encoded)).into_iter().flatten();
+        let lists = paths.filter(|path| values_at(&whole.value, path).into_iter().any(is_long_list));
+        let mut sets = Vec::from_iter(lists.take(TRIALS_MAX).filter(is_set));
+        sets.reverse();
+        sets
     }
 
-    /// The forms in which other programs may have had the same arguments. The first one lacks all defaults, also those
-    /// that only a newer sender knows.
+    fn find_nested(&self, encoded: &[u8]) -> Vec<Path> {
+        self.find(encoded, depth_max_for(encoded))
+    }
+
+    /// The forms in which other programs may have had the same arguments. The first one has sorted sets, and lacks all
+    /// defaults, also those that only a newer sender knows.
     pub(crate) fn forms(&self, encoded: &[u8], arguments: &Value, of_sender: &[Path]) -> Vec<Value> {
         let defaults = self.find_nested(encoded);
-        let all = defaults.iter().chain(of_sender.iter().take(FIELDS_TRIED_MAX));
-        let mut forms = vec![without(arguments, all), arguments.clone()];
+        let all = defaults.iter().chain(of_sender.iter().take(SENDERS_PATHS_MAX));
+        let shortest = without(arguments, all);
+
+        let mut sorted = shortest.clone();
+        sorted.sort_all_objects();
+        for path in self.find_sets(encoded) {
+            edit_json(&mut sorted, &path, |elements| elements.sort_by_cached_key(Value::to_string));
+        }
+        let mut forms = vec![sorted, shortest, arguments.clone()];
 
         // ringwork 0.3.0 and earlier, and callers of the route, keep the defaults that they know.
         forms.extend(defaults.iter().take(SINGLE_FIELDS_MAX).map(|path| without(arguments, [path])));
@@ -157,7 +313,7 @@ mod tests {
     use super::*;
     use serde::{Deserialize, Serialize};
     use serde_json::json;
-    use std::collections::BTreeMap;
+    use std::collections::HashSet;
 
     #[derive(Serialize, Deserialize)]
     struct Line {
@@ -179,9 +335,10 @@ mod tests {
     }
 
     fn shortest(arguments: Value) -> Value {
-        let reread = |encoded: &[u8]| serde_json::to_vec(&value::read::<Order>(encoded).ok()?).ok();
         let encoded = [JSON_PREFIX, arguments.to_string().as_bytes()].concat();
-        Defaults { required: &["lines", "flags"], reread }.forms(&encoded, &arguments, &[]).remove(0)
+        Defaults { required: &["lines", "flags"], reread: reread::<Order> }
+            .forms(&encoded, &arguments, &[])
+            .remove(0)
     }
 
     #[test]
@@ -197,5 +354,32 @@ mod tests {
         let lines = json!([{ "count": 1, "is_gift": false }, { "count": 1, "is_gift": true }]);
         let other = json!({ "lines": lines, "flags": {}, "currency": "" });
         assert_eq!(shortest(other.clone()), other);
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Booking<Key: Ord> {
+        seats: BTreeMap<Key, Line>,
+        stops: Vec<u8>,
+        tags: HashSet<u8>,
+    }
+
+    fn shortest_booking<Key: Stored + Ord>(keys: impl Iterator<Item = Key>) -> Value {
+        let seats = keys.map(|key| (key, Line { count: 1, is_gift: false })).collect();
+        let encoded = named(&Booking { seats, stops: vec![2, 1], tags: (0..10).collect() }).unwrap();
+        let defaults = Defaults { required: &[], reread: reread::<Booking<Key>> };
+        defaults.forms(&encoded, &for_digest(&encoded), &[]).remove(0)
+    }
+
+    #[test]
+    fn sets_are_sorted_and_defaults_are_found_in_any_map() {
+        for form in
+            [shortest_booking((0..300).map(|key| key.to_string())), shortest_booking([(1, 2)].into_iter())]
+        {
+            assert!(
+                form["seats"].as_object().unwrap().values().all(|line| *line == json!({ "count": 1 })),
+                "{form}"
+            );
+            assert_eq!([&form["stops"], &form["tags"]], [&json!([2, 1]), &json!(Vec::from_iter(0..10))]);
+        }
     }
 }

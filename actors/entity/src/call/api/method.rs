@@ -150,6 +150,8 @@ pub(crate) struct Kind {
     pub(crate) repair_element: Method,
     pub(crate) examine: maintenance::Examine,
     pub(crate) state_type: &'static Sampled,
+    /// Describes each way in which clients reach it, such as `POST /accounts/{key}/deposit`.
+    pub(crate) offers: fn() -> Vec<String>,
     pub(crate) presence: Option<TellPresence>,
     pub(crate) workflows: &'static [Workflow],
     pub(crate) type_id: TypeId,

@@ -5,7 +5,6 @@
 
 use crate::call::api::collection::scope::{Access, Pass};
 use crate::call::api::entity::Value as Stored;
-use crate::call::api::state::sampler::{self, Sampler};
 use crate::call::api::state::tree::{name_of, parse};
 use crate::call::api::{inspect, state};
 use crate::call::wire::encoding::named;
@@ -13,40 +12,52 @@ use crate::error::{EntityError, panic_text};
 use crate::store::rows::Address;
 use crate::store::view::View;
 use ringwork_core::internal::value;
+use ringwork_core::internal::value::sampler::{self, Sampler};
 use ringwork_core::module::call_id::CallId;
+use ringwork_server::command::effects::EffectType;
 use rmpv::Value;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 /// All samples of one type together.
-pub(crate) const SAMPLED_BYTES_MAX: usize = 256 * 1024;
+const SAMPLED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A value, as a program writes it.
+#[derive(PartialEq)]
 pub(crate) struct Sample {
     /// With the elements of its collections in their places.
     pub(crate) encoded: Vec<u8>,
-    /// The paths of the fields that are a `Map` or a `Log`.
-    pub(crate) collections: Vec<String>,
+    /// With their handles instead, which tell the order of a map's keys. `None` if that is the same.
+    pub(crate) stored: Option<Vec<u8>>,
 }
 
 type Written = Result<Sample, String>;
 
-/// The type of a state, of arguments or of a reply.
+/// A type that programs send to each other, or store.
 #[derive(Clone, Copy)]
-pub(crate) struct Sampled {
-    make: fn(&mut Sampler, &Rc<Access>) -> Written,
-    rewrite: fn(&[u8], &Rc<Access>) -> Written,
+pub(crate) enum Sampled {
+    /// A state, arguments or a reply.
+    OfEntity {
+        make: fn(&mut Sampler, &Rc<Access>) -> Written,
+        rewrite: fn(&[u8], &Rc<Access>) -> Written,
+    },
+    Effect(EffectType),
 }
 
-/// How a program writes a sample back, if not with the same content. Each has the path of a field.
-#[derive(PartialEq, Debug)]
+/// How a program writes a sample back, if not as it was.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
+    /// The field is gone.
+    Removed,
     /// It is gone, and its struct has a new field.
-    Renamed(String),
+    Renamed,
     /// It has another type or value.
-    Altered(String),
+    Altered,
     /// It has become a `Map` or a `Log`, or has ceased to be one.
-    Moved(String),
+    Moved,
+    /// It is new, within an element of a plain list.
+    AddedInList,
 }
 
 fn write(encode: &dyn Fn() -> Result<Vec<u8>, EntityError>, access: &Rc<Access>) -> Written {
@@ -55,8 +66,7 @@ fn write(encode: &dyn Fn() -> Result<Vec<u8>, EntityError>, access: &Rc<Access>)
         encode().map_err(|error| error.to_string())
     };
     let encoded = encode_for(Pass::Export)?;
-    let handles = inspect::collections(&state::shown(&encode_for(Pass::Write)?), "");
-    Ok(Sample { encoded, collections: handles.into_iter().map(|(path, _)| path).collect() })
+    Ok(Sample { stored: Some(encode_for(Pass::Write)?).filter(|stored| *stored != encoded), encoded })
 }
 
 /// Runs an author's serde code as for a key that has no elements, and that nothing stores.
@@ -73,7 +83,7 @@ fn on_empty_key(view: &Rc<View>, code: impl FnOnce(&Rc<Access>) -> Written) -> W
 
 impl Sampled {
     pub(crate) const fn of<T: Stored>() -> Self {
-        Self {
+        Self::OfEntity {
             make: |sampler, access| {
                 let value = T::deserialize(sampler).map_err(|error| error.to_string())?;
                 write(&|| named(&value), access)
@@ -85,58 +95,116 @@ impl Sampled {
         }
     }
 
-    /// Only those that this program itself writes back unchanged, so that it never differs from itself.
-    pub(crate) fn samples(&self, empty: &Rc<View>) -> Vec<Sample> {
-        let mut samples = sampler::collect(|sampler| on_empty_key(empty, |it| (self.make)(sampler, it)).ok());
+    /// Returns the samples, and whether they show all parts of the type.
+    pub(crate) fn samples(&self, empty: &Rc<View>) -> (Vec<Sample>, bool) {
+        let make = |sampler: &mut Sampler| {
+            on_empty_key(empty, |access| match self {
+                Self::OfEntity { make, .. } => make(sampler, access),
+                Self::Effect(effect) => {
+                    (effect.make)(sampler).map(|encoded| Sample { encoded, stored: None })
+                }
+            })
+        };
+        let (mut samples, is_complete) = sampler::collect(|sampler| make(sampler).ok());
+
+        // A program must never differ from itself.
+        let count = samples.len();
         let mut bytes = 0;
         samples.retain(|sample| {
-            bytes += sample.encoded.len();
+            bytes += sample.bytes();
             bytes <= SAMPLED_BYTES_MAX
-                && self.rewrite(&sample.encoded, empty).is_ok_and(|again| sample.change_to(&again).is_none())
+                && self.rewrite(sample, empty).is_ok_and(|again| sample.changes_to(&again).is_empty())
         });
-        samples
+        let has_all = samples.len() == count;
+        (samples, is_complete && has_all)
     }
 
-    pub(crate) fn rewrite(&self, encoded: &[u8], empty: &Rc<View>) -> Written {
-        on_empty_key(empty, |access| (self.rewrite)(encoded, access))
+    pub(crate) fn rewrite(&self, sample: &Sample, empty: &Rc<View>) -> Written {
+        let rewrite = |encoded: &[u8]| {
+            on_empty_key(empty, |access| match self {
+                Self::OfEntity { rewrite, .. } => rewrite(encoded, access),
+                Self::Effect(effect) => {
+                    (effect.rewrite)(encoded).map(|encoded| Sample { encoded, stored: None })
+                }
+            })
+        };
+        sample.stored.as_deref().map(rewrite).transpose()?;
+        rewrite(&sample.encoded)
     }
 }
 
 impl Sample {
-    /// A field that is only added, or only removed, is no change. Whether the other program needs it, it must say.
-    pub(crate) fn change_to(&self, rewritten: &Self) -> Option<Change> {
-        let trees = parse(&self.encoded).zip(parse(&rewritten.encoded));
-        let change = trees.and_then(|(before, after)| compare(&before, &after, ""));
-
-        let lacking = |of: &Self, other: &Self| {
-            of.collections.iter().find(|it| !other.collections.contains(it)).cloned()
-        };
-        change.or_else(|| lacking(rewritten, self).or_else(|| lacking(self, rewritten)).map(Change::Moved))
+    pub(crate) fn bytes(&self) -> usize {
+        self.encoded.len() + self.stored.as_ref().map_or(0, Vec::len)
     }
+
+    /// The paths of the fields that are a `Map` or a `Log`.
+    fn collections(&self) -> BTreeSet<String> {
+        let handles = self.stored.iter().flat_map(|stored| inspect::collections(&state::shown(stored), ""));
+        handles.map(|(path, _)| path).collect()
+    }
+
+    /// Each has the path of its field.
+    pub(crate) fn changes_to(&self, rewritten: &Self) -> Vec<(Change, String)> {
+        let mut comparison = Comparison { collections: self.collections(), changes: Vec::new() };
+        if let Some((before, after)) = parse(&self.encoded).zip(parse(&rewritten.encoded)) {
+            comparison.compare(&before, &after, "", false);
+        }
+
+        // A collection that is only added or removed has not moved.
+        let Comparison { collections, mut changes } = comparison;
+        let has_field = |sample: &Self, path: &str| {
+            state::shown(&sample.encoded).pointer(&format!("/{}", path.replace('.', "/"))).is_some()
+        };
+        for path in &collections ^ &rewritten.collections() {
+            if has_field(self, &path) && has_field(rewritten, &path) {
+                changes.push((Change::Moved, path));
+            }
+        }
+        changes
+    }
+}
+
+struct Comparison {
+    collections: BTreeSet<String>,
+    changes: Vec<(Change, String)>,
 }
 
 fn field<'a>(fields: &'a [(Value, Value)], name: &Value) -> Option<&'a Value> {
     fields.iter().find(|(other, _)| other == name).map(|(_, value)| value)
 }
 
-fn compare(before: &Value, after: &Value, path: &str) -> Option<Change> {
-    match (before, after) {
-        (Value::Map(before), Value::Map(after)) => {
-            let has_new_field = after.iter().any(|(name, _)| field(before, name).is_none());
-            before.iter().find_map(|(name, value)| {
-                let path = if path.is_empty() { name_of(name) } else { format!("{path}.{}", name_of(name)) };
-                match field(after, name) {
-                    Some(rewritten) => compare(value, rewritten, &path),
-                    None => has_new_field.then_some(Change::Renamed(path)),
+impl Comparison {
+    fn compare(&mut self, before: &Value, after: &Value, path: &str, is_in_list: bool) {
+        match (before, after) {
+            (Value::Map(before), Value::Map(after)) => {
+                let below =
+                    |name| if path.is_empty() { name_of(name) } else { format!("{path}.{}", name_of(name)) };
+                let added = after.iter().find(|(name, _)| field(before, name).is_none());
+
+                for (name, value) in before {
+                    match field(after, name) {
+                        Some(rewritten) => self.compare(value, rewritten, &below(name), is_in_list),
+                        None if added.is_some() => self.changes.push((Change::Renamed, below(name))),
+                        None => self.changes.push((Change::Removed, below(name))),
+                    }
                 }
-            })
+                self.changes
+                    .extend(added.filter(|_| is_in_list).map(|(name, _)| (Change::AddedInList, below(name))));
+            }
+            (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
+                // The elements of a collection have keys or numbers, so they cannot be confused.
+                let is_in_list = is_in_list || !self.collections.contains(path);
+                before
+                    .iter()
+                    .zip(after)
+                    .for_each(|(before, after)| self.compare(before, after, path, is_in_list));
+            }
+            // Bytes, and numbers of 128 bits, have two forms.
+            (Value::Binary(_), Value::Array(_) | Value::Integer(_))
+            | (Value::Array(_) | Value::Integer(_), Value::Binary(_)) => {}
+            _ if before == after => {}
+            _ => self.changes.push((Change::Altered, path.to_owned())),
         }
-        (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
-            before.iter().zip(after).find_map(|(before, after)| compare(before, after, path))
-        }
-        // Bytes, and numbers of 128 bits, have two forms.
-        (Value::Binary(_), Value::Array(_) | Value::Integer(_))
-        | (Value::Array(_) | Value::Integer(_), Value::Binary(_)) => None,
-        _ => (before != after).then(|| Change::Altered(path.to_owned())),
     }
 }

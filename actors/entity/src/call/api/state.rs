@@ -4,7 +4,6 @@
 pub(crate) mod difference;
 mod displayed;
 pub(crate) mod renamed;
-pub(crate) mod sampler;
 pub(super) mod tree;
 mod unknown;
 

@@ -428,7 +428,9 @@ class Client {
         }
 
         const cause = this.problem ?? call.refusal;
-        call.end({ problem: { code: "timeout", detail: `no reply within ${timeoutMs} ms${cause ? `: ${cause.detail}` : ""}` } });
+        const wasCut = !writes && chosenMs === undefined && call.refusal;
+        const advice = wasCut ? "; without timeoutMs, the first attempt of a read ends at the node's http.request_timeout" : "";
+        call.end({ problem: { code: "timeout", detail: `no reply within ${timeoutMs} ms${cause ? `: ${cause.detail}` : ""}${advice}` } });
         this.sendCalls();
       };
       let timer = setTimeout(expire, timeoutMs);

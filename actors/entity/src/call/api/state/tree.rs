@@ -45,7 +45,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Value> {
     serde_json::from_slice(json).ok()
 }
 
-pub(super) fn packed(value: &Value) -> Vec<u8> {
+pub(crate) fn packed(value: &Value) -> Vec<u8> {
     let mut bytes = Vec::new();
     let _ = rmpv::encode::write_value(&mut bytes, value); // a vector takes all bytes
     bytes

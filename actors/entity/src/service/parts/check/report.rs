@@ -43,7 +43,7 @@ pub(super) struct Report {
     pub(super) checked: Checked,
     pub(super) has_compared_indexes: bool,
     pub(super) has_compared_programs: bool,
-    /// The entities and places for whose types the running program could not make up a value.
+    /// The entities and places for whose types the running program could not make up all values.
     pub(super) uncompared: Vec<String>,
     /// By the stored names of the entities.
     versions: BTreeMap<&'static str, Versions>,
@@ -199,7 +199,7 @@ impl Report {
             }
         }
         for place in &self.uncompared {
-            write_line(output, &printable(&format!("not compared with the running program: {place}")))?;
+            write_line(output, &printable(&format!("not fully compared with the running program: {place}")))?;
         }
 
         let Checked { keys, elements, jobs, runs, replies } = self.checked;

@@ -7,8 +7,7 @@ use serde::de::value::{BorrowedStrDeserializer, Error};
 use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
 use std::collections::BTreeMap;
 
-const SAMPLES_MAX: usize = 64;
-const ATTEMPTS_MAX: usize = 512;
+const ATTEMPTS_MAX: usize = 2048;
 /// The parts of one value.
 const STEPS_MAX: usize = 4096;
 const DEPTH_MAX: usize = 48;
@@ -42,22 +41,27 @@ enum Step {
 struct Choice {
     current: usize,
     count: usize,
+    /// The first answer that leaves a part of the type out, if a refusal has led to it.
+    first_partial: usize,
 }
 
+/// The deserializer that makes up one value.
 #[derive(Default)]
-pub(crate) struct Sampler {
+pub struct Sampler {
     /// After an error, it leads to the part that has failed.
     path: Vec<Step>,
     step_count: usize,
+    has_met_recursion: bool,
     choices: BTreeMap<Vec<Step>, Choice>,
     /// The enums and options of this attempt that have further variants.
     unfinished: Vec<Vec<Step>>,
 }
 
-/// `attempt` deserializes one value from the sampler. The result is empty if the type takes none.
-pub(crate) fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> Vec<T> {
+/// Returns the samples, and whether they show all parts of the type. `attempt` deserializes one value.
+pub fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> (Vec<T>, bool) {
     let mut sampler = Sampler::default();
     let mut samples = Vec::new();
+    let mut is_complete = true;
 
     for _ in 0..ATTEMPTS_MAX {
         sampler = Sampler { choices: sampler.choices, ..Sampler::default() };
@@ -66,23 +70,29 @@ pub(crate) fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> 
                 samples.push(sample);
                 sampler.take_next_variants()
             }
-            None => sampler.backtrack(),
+            None => {
+                let leaves_out = sampler.backtrack();
+                // A type within itself has nothing new to show.
+                is_complete &= leaves_out.is_some_and(|leaves_out| !leaves_out || sampler.has_met_recursion);
+                leaves_out.is_some()
+            }
         };
-        if !has_more || samples.len() == SAMPLES_MAX {
-            break;
+        if !has_more {
+            return (samples, is_complete);
         }
     }
-    samples
+    (samples, false)
 }
 
 impl Sampler {
-    fn choose(&mut self, count: usize) -> usize {
-        let choice = self.choices.entry(self.path.clone()).or_insert(Choice { current: 0, count });
+    fn choose(&mut self, count: usize, first_partial: usize) -> usize {
+        let choice =
+            self.choices.entry(self.path.clone()).or_insert(Choice { current: 0, count, first_partial });
         choice.current.min(count.saturating_sub(1))
     }
 
     fn choose_variant(&mut self, count: usize) -> usize {
-        let variant = self.choose(count);
+        let variant = self.choose(count, 1);
         if variant + 1 < count && !self.unfinished.contains(&self.path) {
             self.unfinished.push(self.path.clone());
         }
@@ -100,19 +110,21 @@ impl Sampler {
         !self.unfinished.is_empty()
     }
 
-    fn backtrack(&mut self) -> bool {
-        (0..=self.path.len()).rev().any(|length| {
-            let open = self.choices.get_mut(&self.path[..length]).filter(|it| it.current + 1 < it.count);
-            open.map(|choice| choice.current += 1).is_some()
+    /// Returns whether the next answer leaves a part out; `None` if there is no further answer.
+    fn backtrack(&mut self) -> Option<bool> {
+        (0..=self.path.len()).rev().find_map(|length| {
+            let choice = self.choices.get_mut(&self.path[..length]).filter(|it| it.current + 1 < it.count)?;
+            choice.current += 1;
+            Some(choice.current >= choice.first_partial)
         })
     }
 
     /// Returns the depth to go back to after a success.
     fn enter(&mut self, step: Step) -> Result<usize, Error> {
-        let is_recursive =
+        self.has_met_recursion =
             matches!(step, Step::Type(_)) && self.path.iter().filter(|it| **it == step).count() > 1;
         self.step_count += 1;
-        if is_recursive || self.step_count > STEPS_MAX || self.path.len() >= DEPTH_MAX {
+        if self.has_met_recursion || self.step_count > STEPS_MAX || self.path.len() >= DEPTH_MAX {
             return Err(Error::custom("the sample is too large"));
         }
 
@@ -204,7 +216,7 @@ macro_rules! constants {
 macro_rules! signed {
     ($($request:ident)*) => {
         $(fn $request<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            visitor.visit_i64([-1, 1][self.choose(2)])
+            visitor.visit_i64([-1, 1][self.choose(2, 2)])
         })*
     };
 }
@@ -232,7 +244,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     /// A `Map` and a `Log` ask in this way, and take a list of their elements.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.choose(2 + LENGTHS.len()) {
+        match self.choose(2 + LENGTHS.len(), 1 + LENGTHS.len()) {
             0 => visitor.visit_str(TEXTS[0]),
             1 => visitor.visit_u64(1),
             later => visitor.visit_seq(self.parts(LENGTHS[later - 2], |_| Step::Element)),
@@ -240,7 +252,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_borrowed_str(TEXTS[self.choose(TEXTS.len())])
+        visitor.visit_borrowed_str(TEXTS[self.choose(TEXTS.len(), TEXTS.len())])
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -263,12 +275,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let count = LENGTHS[self.choose(LENGTHS.len())];
+        let count = LENGTHS[self.choose(LENGTHS.len(), LENGTHS.len() - 1)];
         visitor.visit_seq(self.parts(count, |_| Step::Element))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let count = 1 - self.choose(2);
+        let count = 1 - self.choose(2, 1);
         visitor.visit_map(self.parts(count, |_| Step::Key))
     }
 
@@ -317,8 +329,11 @@ mod tests {
     use serde_json::{Value, json};
     use std::net::Ipv4Addr;
 
-    fn samples<T: Serialize + DeserializeOwned>() -> Value {
-        json!(collect(|sampler| T::deserialize(sampler).ok()))
+    #[track_caller]
+    fn samples<T: Serialize + DeserializeOwned>(is_complete: bool) -> Value {
+        let found = collect(|sampler| T::deserialize(sampler).ok());
+        assert_eq!(found.1, is_complete);
+        json!(found.0)
     }
 
     #[derive(Serialize, Deserialize)]
@@ -343,7 +358,7 @@ mod tests {
     #[test]
     fn each_variant_is_seen_at_any_depth() {
         assert_eq!(
-            samples::<(Payment, Option<i8>)>(),
+            samples::<(Payment, Option<i8>)>(true),
             json!([[{ "Card": { "is_stored": true } }, -1], [{ "Card": { "is_stored": null } }, null], ["Cash", null]])
         );
     }
@@ -351,12 +366,12 @@ mod tests {
     #[test]
     fn a_parsed_text_is_found_and_a_recursion_ends() {
         let leaf = json!({ "owner": "192.0.2.1", "inner": null });
-        assert_eq!(samples::<Folder>(), json!([{ "owner": "192.0.2.1", "inner": leaf }, leaf]));
+        assert_eq!(samples::<Folder>(true), json!([{ "owner": "192.0.2.1", "inner": leaf }, leaf]));
     }
 
     #[test]
     fn a_type_that_takes_no_sample_is_left_out_where_that_is_possible() {
-        assert_eq!(samples::<Tagged>(), json!([]));
-        assert_eq!(samples::<(u8, Vec<Tagged>)>(), json!([[1, []]]));
+        assert_eq!(samples::<Tagged>(false), json!([]));
+        assert_eq!(samples::<(u8, Vec<Tagged>)>(false), json!([[1, []]]));
     }
 }
