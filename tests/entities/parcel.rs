@@ -88,7 +88,7 @@ impl Parcel {
 /// Starts an axum server in this process, on a runtime and with a tracer of its own, and returns its address. Its
 /// handler calls a parcel, and replies with the ids of its span.
 #[cfg(feature = "heavy-tests")]
-#[allow(clippy::unwrap_used)] // it is a part of a test
+#[allow(clippy::unwrap_used, clippy::disallowed_methods)] // it is a part of a test, and stands for another server
 async fn start_outside(parcels: Entities<Parcel>) -> String {
     use opentelemetry::trace::{TraceContextExt, TracerProvider};
     use tracing::Instrument;

@@ -65,12 +65,12 @@ types! {
     #[derive(Ordered)] enum Swapped { Paid, #[default] Open }
     enum Three { #[default] Open, Paid, Void }
     enum Five<T> { #[default] None, A(T), B(T), C(T), D(T), E(T) }
-    enum Last<Before, T> { #[default] None, Before(Before), Last(T) }
+    enum Ends<First, Last> { #[default] None, First(First), Last(Last) }
     enum Other { #[default] Open, Paid, #[serde(other)] Unknown }
 }
 
 /// It has more than eighty values before those of `T`.
-type Wide<T> = Last<Five<Five<Three>>, T>;
+type Wide<T> = Ends<Five<Five<Three>>, T>;
 
 /// Makes a struct for each release, with a field for each row, and a list of the rows with whether each is safe.
 macro_rules! table {

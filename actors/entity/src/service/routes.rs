@@ -209,7 +209,7 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
     }
 }
 
-/// Its routes, and those of them that are open to visitors. Other releases compare these texts, so they must not change.
+/// Its routes, and those that are open to visitors. Other releases compare these texts, so they must not change.
 pub(crate) fn offers<E: Registered>() -> Vec<String> {
     let mut offers = Vec::new();
     let mut add = |route: String, is_open: bool| {

@@ -28,6 +28,8 @@ const SINGLE_FIELDS_MAX: usize = 8;
 /// The names that lead to a field. Lists are passed through, so it stands for that field in all their elements.
 pub(crate) type Path = Vec<String>;
 
+type Fields = Vec<(rmpv::Value, rmpv::Value)>;
+
 /// The arguments of a method, without their types.
 pub(crate) struct Defaults {
     required: &'static [&'static str],
@@ -61,11 +63,7 @@ fn without<'a>(value: &Value, paths: impl IntoIterator<Item = &'a Path>) -> Valu
 }
 
 /// Calls `change` with each struct that has the field at the path, and with the place of that field.
-fn edit(
-    tree: &mut rmpv::Value,
-    path: &[String],
-    change: &dyn Fn(&mut Vec<(rmpv::Value, rmpv::Value)>, usize),
-) {
+fn edit(tree: &mut rmpv::Value, path: &[String], change: &dyn Fn(&mut Fields, usize)) {
     match (tree, path) {
         (rmpv::Value::Array(elements), _) => {
             elements.iter_mut().for_each(|element| edit(element, path, change))
