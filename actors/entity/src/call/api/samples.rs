@@ -24,7 +24,7 @@ use std::rc::Rc;
 const SAMPLED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A value, as a program writes it.
-#[derive(PartialEq)]
+#[derive(Default, PartialEq)]
 pub(crate) struct Sample {
     /// With the elements of its collections in their places.
     pub(crate) encoded: Vec<u8>,
@@ -40,7 +40,8 @@ pub(crate) enum Sampled {
     /// A state, arguments or a reply.
     OfEntity {
         make: fn(&mut Sampler, &Rc<Access>) -> Written,
-        rewrite: fn(&[u8], &Rc<Access>) -> Written,
+        /// Without an access it only reads, and returns an empty sample.
+        rewrite: fn(&[u8], Option<&Rc<Access>>) -> Written,
     },
     Effect(EffectType),
 }
@@ -90,7 +91,7 @@ impl Sampled {
             },
             rewrite: |encoded, access| {
                 let value = value::read::<T>(encoded)?;
-                write(&|| named(&value), access)
+                access.map_or_else(|| Ok(Sample::default()), |access| write(&|| named(&value), access))
             },
         }
     }
@@ -120,16 +121,18 @@ impl Sampled {
     }
 
     pub(crate) fn rewrite(&self, sample: &Sample, empty: &Rc<View>) -> Written {
-        let rewrite = |encoded: &[u8]| {
+        let rewrite = |encoded: &[u8], has_elements: bool| {
             on_empty_key(empty, |access| match self {
-                Self::OfEntity { rewrite, .. } => rewrite(encoded, access),
+                Self::OfEntity { rewrite, .. } => rewrite(encoded, has_elements.then_some(access)),
                 Self::Effect(effect) => {
                     (effect.rewrite)(encoded).map(|encoded| Sample { encoded, stored: None })
                 }
             })
         };
-        sample.stored.as_deref().map(rewrite).transpose()?;
-        rewrite(&sample.encoded)
+
+        // The handles name rows that do not exist, so that form cannot be written again.
+        sample.stored.as_deref().map(|stored| rewrite(stored, false)).transpose()?;
+        rewrite(&sample.encoded, true)
     }
 }
 

@@ -327,7 +327,6 @@ mod tests {
     use serde::de::DeserializeOwned;
     use serde::{Deserialize, Serialize};
     use serde_json::{Value, json};
-    use std::net::Ipv4Addr;
 
     #[track_caller]
     fn samples<T: Serialize + DeserializeOwned>(is_complete: bool) -> Value {
@@ -343,9 +342,21 @@ mod tests {
     }
 
     #[derive(Serialize, Deserialize)]
+    #[serde(try_from = "String")]
+    struct Email(String);
+
+    impl TryFrom<String> for Email {
+        type Error = &'static str;
+
+        fn try_from(text: String) -> Result<Self, Self::Error> {
+            text.contains('@').then_some(Self(text)).ok_or("it is no address")
+        }
+    }
+
+    #[derive(Serialize, Deserialize)]
     struct Folder {
         #[serde(alias = "address")]
-        owner: Ipv4Addr,
+        owner: Email,
         inner: Option<Box<Folder>>,
     }
 
@@ -365,8 +376,8 @@ mod tests {
 
     #[test]
     fn a_parsed_text_is_found_and_a_recursion_ends() {
-        let leaf = json!({ "owner": "192.0.2.1", "inner": null });
-        assert_eq!(samples::<Folder>(true), json!([{ "owner": "192.0.2.1", "inner": leaf }, leaf]));
+        let leaf = json!({ "owner": "ann@example.com", "inner": null });
+        assert_eq!(samples::<Folder>(true), json!([{ "owner": "ann@example.com", "inner": leaf }, leaf]));
     }
 
     #[test]
