@@ -220,7 +220,7 @@ fn the_check_names_each_change_that_is_not_safe() {
         "warnings: dunnings arguments of remind",
         "warnings: dunnings index by_age",
         "warnings: dunnings index by_week",
-        "warnings: dunnings POST /dunnings/{key}/begin",
+        "warnings: dunnings POST /dunnings/{key}/begin with dunnings.write",
         "warnings: effects effect letter",
         "warnings: stocks arguments of add",
         "warnings: stocks arguments of count",
@@ -262,6 +262,10 @@ fn an_operator_sees_timers_and_retires_them_with_messages_and_keys() {
         text.contains(r#"timer "weekly" calls remind: it is due at 20"#) && text.contains("every 7days"),
         "{text}"
     );
+
+    run(&node, "entities close").unwrap();
+    run(&node, "entities retire timers dunnings --all --yes").unwrap_err();
+    run(&node, "entities open").unwrap();
 
     let count = |line: &str| {
         let (has_succeeded, report) = command(NEW, &node, &format!("entities retire {line}"));

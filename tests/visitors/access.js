@@ -71,7 +71,7 @@ test("a setting opens chat", async () => {
 test("guards decide for routes and the socket", async () => {
   const { nodes: [node], admin } = await cluster(process.env.LEDGER, 1, UNLIMITED);
   await node.ask("POST", "/clubs/ann/join", ann);
-  const methods = { say: OWN, count: OWN, even: OWN, cell: OWN, who: ANYBODY, echo: ANYBODY };
+  const methods = { say: OWN, count: OWN, even: OWN, cell: OWN, who: ANYBODY, echo: ANYBODY, ponder: ANYBODY };
 
   const sockets = await Promise.all(logins.map((login) => node.loggedIn(login)));
   const tried = async (message) => (await Promise.all(sockets.map((it) => it.ask(message)))).map((it) => outcome(it.problem?.status)).join(" ");

@@ -60,6 +60,7 @@ types! {
     struct Aliased { first: String, #[serde(alias = "last")] family: Option<String> }
     struct Renamed { first: String, family: Option<String> }
     #[serde(deny_unknown_fields)] struct Strict { first: String }
+    struct Skipping { #[serde(default, skip_serializing_if = "String::is_empty")] first: String }
     struct Number(u64);
     #[derive(Ordered)] enum Two { #[default] Open, Paid }
     #[derive(Ordered)] enum Swapped { Paid, #[default] Open }
@@ -132,6 +133,9 @@ table! {
     remove_option: WithOption => Name, true;
     add_within_list: Vec<Name> => Vec<WithOption>, false;
     reorder_map_key: Map<Two, u64> => Map<Swapped, u64>, false;
+    add_within_inner_list: Map<u64, Vec<Name>> => Map<u64, Vec<WithOption>>, false;
+    skip_empty: Name => Skipping, false;
+    list_to_pair: Vec<u64> => (u64, u64), false;
     list_to_log: Vec<u64> => Log<u64>, false;
 }
 

@@ -287,7 +287,12 @@ impl Leader {
             Task::Migrate(entity, version) => migrations::begin_migration(&mut self.group, &entity, version),
             Task::Reindex(entity) => self.parts.indexes.open_indexes(&mut self.group, &|name| name == entity),
             Task::Read(read) => return self.group.pending.defer(Deferred::Read(read, reply)),
-            Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
+            // A standby or a closed group must keep the jobs that its archive has.
+            Task::ReplaceJob(address, job) => self
+                .group
+                .check(Work::Delete)
+                .map_err(Into::into)
+                .and_then(|()| self.replace_job(&address, *job)),
             Task::Hold(id) => self.hold(id),
             Task::Restore(backup, step) => {
                 let is_finished = self.group.mode.progress_of(&backup) == Some(true);

@@ -209,7 +209,8 @@ pub(crate) fn configure<E: Registered>(config: &mut web::ServiceConfig) {
     }
 }
 
-/// Its routes, and those that are open to visitors. Other releases compare these texts, so they must not change.
+/// Its routes with their permissions, and those that are open to visitors. Other releases compare these texts, so they
+/// must not change.
 pub(crate) fn offers<E: Registered>() -> Vec<String> {
     let mut offers = Vec::new();
     let mut add = |route: String, is_open: bool| {
@@ -221,10 +222,12 @@ pub(crate) fn offers<E: Registered>() -> Vec<String> {
         for route in E::ROUTES {
             let verb = if route.writes { "POST" } else { "GET" };
             for name in names(route.name, route.former_name) {
-                add(format!("{verb} {}", path(entity, name)), route.open.is_some());
+                add(format!("{verb} {} with {}", path(entity, name), route.permission), route.open.is_some());
             }
         }
-        E::INDEX_ROUTES.iter().for_each(|route| add(format!("GET /{entity}/{}", route.index.name), false));
+        E::INDEX_ROUTES.iter().for_each(|route| {
+            add(format!("GET /{entity}/{} with {}", route.index.name, route.permission), false)
+        });
         if E::HAS_EVENTS_ROUTE {
             add(format!("GET {}", path(entity, "events")), !matches!(E::EVENTS.0, Allow::Nobody));
         }

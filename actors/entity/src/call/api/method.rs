@@ -150,7 +150,7 @@ pub(crate) struct Kind {
     pub(crate) repair_element: Method,
     pub(crate) examine: maintenance::Examine,
     pub(crate) state_type: &'static Sampled,
-    /// Describes each way in which clients reach it, such as `POST /accounts/{key}/deposit`.
+    /// Describes each way in which clients reach it, such as `POST /accounts/{key}/deposit with accounts.write`.
     pub(crate) offers: fn() -> Vec<String>,
     pub(crate) presence: Option<TellPresence>,
     pub(crate) workflows: &'static [Workflow],

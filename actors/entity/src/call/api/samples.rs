@@ -5,9 +5,9 @@
 
 use crate::call::api::collection::scope::{Access, Pass};
 use crate::call::api::entity::Value as Stored;
-use crate::call::api::state::tree::{name_of, parse};
+use crate::call::api::state::tree::{name_of, packed, parse};
 use crate::call::api::{inspect, state};
-use crate::call::wire::encoding::named;
+use crate::call::wire::encoding::{NAMED_PREFIX, named};
 use crate::error::{EntityError, panic_text};
 use crate::store::rows::Address;
 use crate::store::view::View;
@@ -16,12 +16,15 @@ use ringwork_core::internal::value::sampler::{self, Sampler};
 use ringwork_core::module::call_id::CallId;
 use ringwork_server::command::effects::EffectType;
 use rmpv::Value;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 /// All samples of one type together.
 const SAMPLED_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The fields of one type that are also tried with an empty value.
+const EMPTIED_FIELDS_MAX: usize = 256;
 
 /// A value, as a program writes it.
 #[derive(Default, PartialEq)]
@@ -82,6 +85,35 @@ fn on_empty_key(view: &Rc<View>, code: impl FnOnce(&Rc<Access>) -> Written) -> W
     })
 }
 
+/// Copies of a value, each with another of its fields emptied.
+fn with_an_empty_field(tree: &Value) -> Box<dyn Iterator<Item = Value> + '_> {
+    match tree {
+        Value::Map(fields) => Box::new(fields.iter().enumerate().flat_map(move |(place, (_, value))| {
+            let empty = match value {
+                Value::Array(_) => Some(Value::Array(Vec::new())),
+                Value::Map(_) => Some(Value::Map(Vec::new())),
+                Value::String(_) => Some("".into()),
+                Value::Integer(_) => Some(0.into()),
+                Value::Boolean(_) => Some(false.into()),
+                _ => None,
+            };
+            empty.into_iter().chain(with_an_empty_field(value)).map(move |value| {
+                let mut fields = fields.clone();
+                fields[place].1 = value;
+                Value::Map(fields)
+            })
+        })),
+        Value::Array(elements) => Box::new(
+            elements
+                .last()
+                .into_iter()
+                .flat_map(with_an_empty_field)
+                .map(|last| Value::Array([&elements[..elements.len() - 1], &[last]].concat())),
+        ),
+        _ => Box::new(std::iter::empty()),
+    }
+}
+
 impl Sampled {
     pub(crate) const fn of<T: Stored>() -> Self {
         Self::OfEntity {
@@ -107,6 +139,13 @@ impl Sampled {
             })
         };
         let (mut samples, is_complete) = sampler::collect(|sampler| make(sampler).ok());
+
+        // A program can leave an empty field out, or refuse it.
+        let first = samples.first().and_then(|sample| parse(&sample.encoded));
+        for tree in first.iter().flat_map(with_an_empty_field).take(EMPTIED_FIELDS_MAX) {
+            let emptied = Sample { encoded: [NAMED_PREFIX, &packed(&tree)].concat(), stored: None };
+            samples.extend(self.rewrite(&emptied, empty).ok());
+        }
 
         // A program must never differ from itself.
         let count = samples.len();
@@ -141,17 +180,17 @@ impl Sample {
         self.encoded.len() + self.stored.as_ref().map_or(0, Vec::len)
     }
 
-    /// The paths of the fields that are a `Map` or a `Log`.
-    fn collections(&self) -> BTreeSet<String> {
+    /// The paths of the fields that are a `Map` or a `Log`, with the levels of lists around their elements.
+    fn collections(&self) -> BTreeMap<String, u8> {
         let handles = self.stored.iter().flat_map(|stored| inspect::collections(&state::shown(stored), ""));
-        handles.map(|(path, _)| path).collect()
+        handles.map(|(path, handle)| (path, handle.exported_levels())).collect()
     }
 
     /// Each has the path of its field.
     pub(crate) fn changes_to(&self, rewritten: &Self) -> Vec<(Change, String)> {
         let mut comparison = Comparison { collections: self.collections(), changes: Vec::new() };
         if let Some((before, after)) = parse(&self.encoded).zip(parse(&rewritten.encoded)) {
-            comparison.compare(&before, &after, "", false);
+            comparison.compare(&before, &after, "", false, 0);
         }
 
         // A collection that is only added or removed has not moved.
@@ -159,9 +198,11 @@ impl Sample {
         let has_field = |sample: &Self, path: &str| {
             state::shown(&sample.encoded).pointer(&format!("/{}", path.replace('.', "/"))).is_some()
         };
-        for path in &collections ^ &rewritten.collections() {
-            if has_field(self, &path) && has_field(rewritten, &path) {
-                changes.push((Change::Moved, path));
+        let others = rewritten.collections();
+        for path in collections.keys().chain(others.keys()) {
+            let is_in_both = collections.contains_key(path) && others.contains_key(path);
+            if !is_in_both && has_field(self, path) && has_field(rewritten, path) {
+                changes.push((Change::Moved, path.clone()));
             }
         }
         changes
@@ -169,7 +210,7 @@ impl Sample {
 }
 
 struct Comparison {
-    collections: BTreeSet<String>,
+    collections: BTreeMap<String, u8>,
     changes: Vec<(Change, String)>,
 }
 
@@ -178,7 +219,8 @@ fn field<'a>(fields: &'a [(Value, Value)], name: &Value) -> Option<&'a Value> {
 }
 
 impl Comparison {
-    fn compare(&mut self, before: &Value, after: &Value, path: &str, is_in_list: bool) {
+    /// `level` counts the lists since the last field.
+    fn compare(&mut self, before: &Value, after: &Value, path: &str, is_in_list: bool, level: u8) {
         match (before, after) {
             (Value::Map(before), Value::Map(after)) => {
                 let below =
@@ -187,7 +229,7 @@ impl Comparison {
 
                 for (name, value) in before {
                     match field(after, name) {
-                        Some(rewritten) => self.compare(value, rewritten, &below(name), is_in_list),
+                        Some(rewritten) => self.compare(value, rewritten, &below(name), is_in_list, 0),
                         None if added.is_some() => self.changes.push((Change::Renamed, below(name))),
                         None => self.changes.push((Change::Removed, below(name))),
                     }
@@ -197,11 +239,11 @@ impl Comparison {
             }
             (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
                 // The elements of a collection have keys or numbers, so they cannot be confused.
-                let is_in_list = is_in_list || !self.collections.contains(path);
-                before
-                    .iter()
-                    .zip(after)
-                    .for_each(|(before, after)| self.compare(before, after, path, is_in_list));
+                let is_in_list =
+                    is_in_list || self.collections.get(path).is_none_or(|levels| level >= *levels);
+                before.iter().zip(after).for_each(|(before, after)| {
+                    self.compare(before, after, path, is_in_list, level.saturating_add(1))
+                });
             }
             // Bytes, and numbers of 128 bits, have two forms.
             (Value::Binary(_), Value::Array(_) | Value::Integer(_))

@@ -83,6 +83,11 @@ impl fmt::Display for Handle {
 }
 
 impl Handle {
+    /// The levels of lists around an element in an export. A map is a list of pairs, unless its keys are texts.
+    pub(crate) fn exported_levels(self) -> u8 {
+        if self.shape == Shape::Map { 2 } else { 1 }
+    }
+
     pub(crate) const fn empty(shape: Shape) -> Self {
         Self {
             shape,

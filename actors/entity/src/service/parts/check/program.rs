@@ -55,7 +55,7 @@ impl Comparer<'_> {
 
         let offers = (kind.offers)();
         for route in entity.routes.iter().filter(|route| !offers.contains(route)) {
-            let why = "this program lacks the route, so the clients that still use it will fail";
+            let why = "this program lacks the route or changes who may use it, so its clients can fail";
             self.report.warn_of_entity(kind.name, route, why.to_owned());
         }
 
