@@ -10,6 +10,18 @@ use std::time::Duration;
 pub(crate) const OLD: &str = "old-billing";
 pub(crate) const NEW: &str = "new-billing";
 
+/// The check cannot make up all values of it.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Fax {
+    Number(u64),
+    Name(String),
+}
+
+impl Effect for Fax {
+    const NAME: &'static str = "fax";
+}
+
 /// What both releases have, apart from some names. `$extra` are the further arguments that a release gives to `pay`.
 macro_rules! release {
     (
@@ -28,8 +40,11 @@ macro_rules! release {
 
                 context.send(Self::to(context.key()).$confirm(Line::of(line.cents)));
                 let confirm = Self::later().$confirm(Line::of(line.cents));
-                self.values = line.values;
+                self.values.get(&0);
+                self.values.insert(0, line.values);
                 context.set_timer(&self.cents.to_string(), Duration::from_millis(50), confirm);
+                #[cfg(feature = "heavy-tests")]
+                context.set_cron("yearly", "0 0 29 2 *", ZONE, Self::later().$confirm(Line::of(0)));
                 self.cents
             }
 
@@ -85,7 +100,7 @@ macro_rules! release {
 
         pub(crate) fn add(modules: Modules) -> Modules {
             let modules = modules.entity::<Bill>().entity::<Cart>().entity::<Dunning>().entity::<Stock>();
-            let modules = modules.effect(async |_: Letter, _| Ok(()));
+            let modules = modules.effect(async |_: Letter, _| Ok(())).effect(async |_: Fax, _| Ok(()));
             modules.routes(|app| _ = app.route("/pay/{key}/{once}", web::post().to(handler)))
         }
     };
@@ -93,6 +108,9 @@ macro_rules! release {
 
 pub(crate) mod old {
     use super::*;
+
+    #[cfg(feature = "heavy-tests")]
+    const ZONE: &str = "UTC";
 
     type Cents = u32;
     type Values = changes::OldValues;
@@ -115,7 +133,7 @@ pub(crate) mod old {
         cents: Cents,
         confirmed: Cents,
         status: Status,
-        values: Values,
+        values: Map<u8, Values>,
         collections: changes::OldCollections,
     }
 
@@ -192,11 +210,37 @@ pub(crate) mod old {
         fn by_week(&self) -> u64 {
             self.days / 7
         }
+
+        #[index]
+        fn by_lateness(&self) -> bool {
+            is_late(self.days)
+        }
+
+        #[index]
+        fn by_loss(&self) -> bool {
+            self.is_lost()
+        }
+
+        fn is_lost(&self) -> bool {
+            self.days > 90
+        }
+
+        #[workflow]
+        async fn chase(flow: &Flow<Self>) {
+            flow.step("charge", async |_| Ok(7)).await;
+        }
+    }
+
+    fn is_late(days: u64) -> bool {
+        days > 0
     }
 }
 
 pub(crate) mod new {
     use super::*;
+
+    #[cfg(feature = "heavy-tests")]
+    const ZONE: &str = "Asia/Tokyo";
 
     type Cents = u64;
     type Values = changes::NewValues;
@@ -225,7 +269,7 @@ pub(crate) mod new {
         refunds: u64,
         confirmed: Cents,
         cents: Cents,
-        values: Values,
+        values: Map<u8, Values>,
         collections: changes::NewCollections,
     }
 
@@ -280,7 +324,7 @@ pub(crate) mod new {
         days: u64,
     }
 
-    /// It lacks `remind` and `by_week`. One index has a new version, and the other one should have it.
+    /// It lacks `remind` and `by_week`. One index has a new version. The others, and the workflow, should have one.
     #[ringwork::entity("dunnings")]
     impl Dunning {
         fn begin(&mut self, days: u64, letters: u64) {
@@ -296,5 +340,28 @@ pub(crate) mod new {
         fn by_level(&self) -> bool {
             self.days > 14
         }
+
+        #[index]
+        fn by_lateness(&self) -> bool {
+            is_late(self.days)
+        }
+
+        #[index]
+        fn by_loss(&self) -> bool {
+            self.is_lost()
+        }
+
+        fn is_lost(&self) -> bool {
+            self.days > 60
+        }
+
+        #[workflow]
+        async fn chase(flow: &Flow<Self>) {
+            flow.step("charge", async |_| Ok("seven".to_owned())).await;
+        }
+    }
+
+    fn is_late(days: u64) -> bool {
+        days > 1
     }
 }

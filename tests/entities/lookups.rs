@@ -128,7 +128,16 @@ impl Customer {
             Err(StepError::new("busy").retry_after(20 * SECOND))
         });
         let unparsed = flow.try_step("unparsed", async |_| Ok("x".parse::<u8>()?));
-        let note = format!("{:?} {:?}", busy.attempts(2).await, unparsed.attempts(2).await);
+        let unsent = flow.try_step("unsent", async |_| {
+            let count: u8 = "1".parse()?;
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(count)?;
+            // It fails before it connects, with an error that is not `Send`.
+            http_client().get("/no-host").send().await?;
+            Ok(())
+        });
+
+        let [busy, unsent] = [busy.attempts(2).await, unsent.attempts(1).await];
+        let note = format!("{busy:?} {:?} {unsent:?}", unparsed.attempts(2).await);
         flow.call("note", flow.own().note(note)).await;
     }
 }
@@ -262,6 +271,9 @@ fn a_step_chooses_when_it_is_tried_again() {
         // The second step has the usual backoff of a second.
         client.sleep(4 * SECOND).await;
         let notes = client.at("ann").notes().await.unwrap();
-        assert_eq!(notes, [r#"Err("busy") Err("invalid digit found in string")"#]);
+        assert_eq!(
+            notes,
+            [r#"Err("busy") Err("invalid digit found in string") Err("Invalid URL: Missing host name")"#]
+        );
     });
 }

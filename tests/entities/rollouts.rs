@@ -18,7 +18,30 @@ use tempfile::TempDir;
 
 /// So many keys reach each of the eight groups, and thereby old and new leaders.
 const KEYS: u64 = 24;
+/// The place of the warning that even a release gets against itself.
+const FAX: &str = "effect fax (not compared)";
 const KINDS_OF_CALLS: [&str; 5] = ["route", "socket", "handler", "old client", "new client"];
+
+/// One for each change that is not safe, apart from the rows of [`changes`].
+const FINDINGS_OF_OTHER_ENTITIES: [&str; 17] = [
+    "errors: dunnings index by_level",
+    "errors: dunnings timer weekly",
+    "warnings: carts state or element",
+    "warnings: carts type of the state",
+    "warnings: dunnings POST /dunnings/{key}/begin with dunnings.write",
+    "warnings: dunnings arguments of remind",
+    "warnings: dunnings code of index by_lateness",
+    "warnings: dunnings code of index by_level",
+    "warnings: dunnings code of index by_loss",
+    "warnings: dunnings code of workflow chase",
+    "warnings: dunnings index by_age",
+    "warnings: dunnings index by_week",
+    "warnings: effects effect fax (not compared)",
+    "warnings: effects effect letter",
+    "warnings: stocks arguments of add",
+    "warnings: stocks method count",
+    "warnings: stocks version",
+];
 
 fn start(directory: &TempDir, release: &'static str) -> RunningNode {
     launch(directory.path()).variable("LEDGER_VERSION", release).attempt().unwrap()
@@ -47,7 +70,7 @@ fn findings(node: &RunningNode, rows: &str) -> BTreeSet<String> {
         found.extend(report[severity].as_array().unwrap().iter().map(describe));
     }
     assert!(is_safe == found.is_empty() && report["indexes_compared"] == true, "{report}");
-    assert!(report["programs_compared"] == true && report["uncompared_types"] == json!([]), "{report}");
+    assert_eq!(report["programs_compared"], true);
     found
 }
 
@@ -147,6 +170,7 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
         launch
             .by(LEDGER.as_ref())
             .variable("LEDGER_VERSION", OLD)
+            .variable("LEDGER_RELEASE", OLD)
             .variable(changes::VARIABLE, safe_rows.clone().leak())
     });
     let mut cluster = Cluster::of(launches.collect(), directory);
@@ -175,7 +199,14 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
     };
 
     let mut paid = pay_and_repeat(&cluster, 0);
+    post(cluster.node(0), "/carts/empty/visit", json!({}));
+    post(cluster.node(0), "/dunnings/late/begin", json!({ "days": 20, "letters": 0 }));
     wait_for_indexes(cluster.node(0));
+    assert_eq!(findings(cluster.node(0), ""), FINDINGS_OF_OTHER_ENTITIES.map(str::to_owned).into());
+
+    // That key's timer and terms would be errors to the end.
+    run(cluster.node(0), "entities retire keys dunnings --all --yes").unwrap();
+    run(cluster.node(0), "entities retire keys carts --all --yes").unwrap();
 
     // Exactly the rows that pass are then rolled out, all at once.
     for (rows, is_safe) in table.into_iter().chain([(safe_rows.as_str(), true)]) {
@@ -186,9 +217,17 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
 
     for (number, release) in [(0, NEW), (1, NEW), (1, OLD), (0, OLD), (0, NEW), (1, NEW), (2, NEW)] {
         cluster.stop(number);
-        cluster.launches[number] = cluster.launches[number].clone().variable("LEDGER_VERSION", release);
+        cluster.launches[number] = cluster.launches[number]
+            .clone()
+            .variable("LEDGER_VERSION", release)
+            .variable("LEDGER_RELEASE", release);
         cluster.start_again(number);
         run(cluster.node(number), "wait safe").unwrap();
+
+        if number == 0 {
+            let is_mixed = findings(cluster.node(2), &safe_rows).contains("warnings: cluster versions");
+            assert_eq!(is_mixed, release == NEW);
+        }
 
         assert_eq!(paid_keys(&cluster), KEYS as usize);
         paid = pay_and_repeat(&cluster, number);
@@ -201,33 +240,24 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
         });
     }
     wait_for_indexes(cluster.node(0));
-    assert_eq!(findings(cluster.node(0), &safe_rows), BTreeSet::new());
+    assert_eq!(findings(cluster.node(0), &safe_rows), [format!("warnings: effects {FAX}")].into());
 }
 
 #[test]
-fn the_check_names_each_change_that_is_not_safe() {
+fn strict_passes_only_the_warnings_that_are_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(&directory, OLD);
-    post(&node, "/carts/empty/visit", json!({}));
-    post(&node, "/dunnings/late/begin", json!({ "days": 20, "letters": 0 }));
-    wait_for_indexes(&node);
+    let check = |accepted: &str| {
+        let mut command = Command::new(LEDGER);
+        command.env("LEDGER_VERSION", OLD).args(["entities", "check", "--strict", "--accept", accepted]);
+        let output = command.args(["--node", &node.url()]).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    };
 
-    let expected = [
-        "errors: dunnings index by_level",
-        "errors: dunnings timer weekly",
-        "warnings: carts state or element",
-        "warnings: carts type of the state",
-        "warnings: dunnings arguments of remind",
-        "warnings: dunnings index by_age",
-        "warnings: dunnings index by_week",
-        "warnings: dunnings POST /dunnings/{key}/begin with dunnings.write",
-        "warnings: effects effect letter",
-        "warnings: stocks arguments of add",
-        "warnings: stocks arguments of count",
-        "warnings: stocks type of the state",
-    ];
-    assert_eq!(findings(&node, ""), expected.map(str::to_owned).into());
-    assert_eq!(command(OLD, &node, "entities check --strict").1["safe"], true);
+    let (passes, text) = check(&format!("effects, {FAX}"));
+    assert!(passes && text.starts_with(&format!("accepted effects, {FAX}: ")), "{text}");
+    let (passes, text) = check("effects, effect fax");
+    assert!(!passes && text.contains("no warning matches --accept"), "{text}");
 }
 
 #[test]

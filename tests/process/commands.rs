@@ -284,3 +284,30 @@ fn a_list_that_breaks_off_between_two_pages_is_an_error() {
     assert_eq!((listed.status.code(), stdout_of(&listed).as_str()), (Some(1), "k\n"));
     assert!(stderr_of(&listed).contains("it is incomplete"), "{}", stderr_of(&listed));
 }
+
+#[test]
+fn config_check_refuses_what_a_start_refuses() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().display();
+    std::fs::write(directory.path().join("file"), "").unwrap();
+
+    for settings in [
+        vec![format!("security.secret={path}/missing")],
+        vec!["security.required=true".to_owned()],
+        vec![format!("log.file={path}")],
+        vec![format!("log.file={path}/file/log")],
+        vec!["http.address=127.0.0.1:9".to_owned(), "http.operators_address=127.0.0.1:9".to_owned()],
+    ] {
+        let refusal = |command: &[&str]| {
+            let mut program = ringwork_test_support::node::program();
+            program.args(command).arg("--data-dir").arg(directory.path().join("data"));
+            let output = program.args(settings.iter().flat_map(|it| ["--set", it])).output().unwrap();
+            assert_eq!(output.status.code(), Some(1), "{settings:?}: {output:?}");
+            String::from_utf8(output.stderr).unwrap()
+        };
+
+        let of_check = refusal(&["config", "check"]);
+        assert!(refusal(&["start"]).contains(&of_check), "{of_check}");
+    }
+    assert!(!directory.path().join("data").exists());
+}

@@ -19,9 +19,6 @@ const FURTHER_PATHS = `/admin/ui /admin/ui/dashboard.js /stats /mapred /riak /ri
   /types/{}/buckets/{}/keys/{} /types/{}/buckets/{}/datatypes/{} /search/index /search/index/{} /search/schema/{} /search/query/{}
   /solr/{}/select /solr/{}/update /solr/{}/update/extract /solr/{}/get /solr/{}/schema /solr/admin/collections /`.split(/\s+/);
 
-/** The ledger also describes entities that it does not host. Their paths are missing files. */
-const NOT_HOSTED = /^\/(accounts|boards|wallets|lists|notes|echoes|entity|trips|parcels|orders|stock|cells|seats|shows|tills)/;
-
 async function tryAllRoutes(node, admin, further, open) {
   const described = Object.keys((await node.ask("GET", "/openapi.json", admin)).json().paths);
   const paths = new Set([...described, ...further].map((path) => path.replace(/\{.*?\}/g, "ann")));
@@ -35,7 +32,6 @@ async function tryAllRoutes(node, admin, further, open) {
       const answers = await Promise.all(logins.map(ask));
       const expected = /^\/(ping|health|admin\/ui)/.test(path) ? ANYBODY : open[`${method.replace("HEAD", "GET")} ${path}`];
 
-      if (open["GET /"] && NOT_HOSTED.test(path) && answers.every(({ status }) => status === 404)) continue;
       assert.equal(answers.map(({ status }) => outcome(status)).join(" "), expected ?? CLOSED, `${method} ${path}`);
     }
   }

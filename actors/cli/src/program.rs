@@ -28,7 +28,7 @@ use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, conclude, conclude_in_json};
 use ringwork_server::command::source::refuse_url;
 use ringwork_server::modules::{CommandHelp, Modules, OwnCommand, ShownInHelp};
-use ringwork_server::settings::{Settings, production};
+use ringwork_server::settings::Settings;
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -346,8 +346,8 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::Config { sources, json, command } => {
             let sources = sources.sources()?;
             if let (ConfigCommand::Check, Ok(loaded)) = (&command, Settings::load(&sources)) {
-                production::check(&loaded.settings).map_err(CliError::Failed)?;
-                modules.made(&loaded.settings).map_err(CliError::Failed)?;
+                let checked = ringwork_server::server::check(&loaded.settings, modules);
+                checked.map_err(|error| CliError::Failed(error.to_string()))?;
             }
             config::run(&command, &sources, json, out).map_err(|error| match error {
                 ConfigCommandError::Output(error) => CliError::writing(error),

@@ -25,7 +25,7 @@ fn message_of(method: &Method) -> Ident {
     format_ident!("__{}_message", method.ident.unraw())
 }
 
-pub(crate) fn entity(entity: &Entity) -> TokenStream {
+pub(crate) fn entity(entity: &Entity, block: &syn::ItemImpl) -> TokenStream {
     let Entity { name, present_name, state, has_events_route, version, methods, indexes, errors, .. } =
         entity;
     let kept_calls = entity.kept_calls;
@@ -54,6 +54,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let (terms, queries, index_routes) =
         (index::terms(entity), index::queries(entity), index::routes(entity));
     let (workflows, listed_workflows) = workflow::expand(entity);
+    let sources = crate::source::digests(block, entity);
     let (of_visitors, declarations) = (visitors::constants(entity), visitors::declarations(entity));
     quote! {
         #errors
@@ -95,6 +96,7 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
                 #index_routes
                 #of_visitors
                 #listed_workflows
+                #sources
             }
 
             __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));

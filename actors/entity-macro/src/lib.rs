@@ -5,6 +5,8 @@ mod expand;
 mod folder;
 mod index;
 mod parse;
+mod source;
+mod step_errors;
 mod visitors;
 mod workflow;
 
@@ -38,9 +40,10 @@ pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
             .into();
     };
 
-    let generated = parse::entity(arguments.into(), &block).map(|entity| expand::entity(&entity));
+    let generated = parse::entity(arguments.into(), &block).map(|entity| expand::entity(&entity, &block));
     let generated = generated.unwrap_or_else(syn::Error::into_compile_error);
     convert::mark_functions(&mut block, &expand::our_crate());
+    step_errors::convert(&mut block, &expand::our_crate());
     parse::remove_our_attributes(&mut block);
     quote!(#block #generated).into()
 }

@@ -25,6 +25,7 @@ pub mod internal {
     pub use crate::call::api::defaults::{header_of_defaults, without_last_default};
     pub use crate::call::api::entity::{ElementConversion, Index};
     pub use crate::call::api::entity::{OwnKey, RunCall};
+    pub use crate::call::api::flow::step_error::{ConvertsAnyError, ConvertsByFrom, ErrorType};
     pub use crate::call::api::flow::{Ending, Flow, Start, Workflow};
     pub use crate::call::api::following::event;
     pub use crate::call::api::method::apply;

@@ -92,13 +92,18 @@ pub enum LogError {
 
 const OWN_SUBSCRIBER: &str = "this program has installed its own subscriber";
 
-/// Refuses the settings that a node cannot obey because the program has its own subscriber.
+/// Refuses a log file that a node could not write. It creates nothing.
 #[doc(hidden)]
 pub fn check(settings: &LogSettings) -> Result<(), String> {
-    if tracing::dispatcher::has_been_set() && !settings.file.as_os_str().is_empty() {
+    if settings.file.as_os_str().is_empty() {
+        return Ok(());
+    }
+    if tracing::dispatcher::has_been_set() {
         return Err(format!("{OWN_SUBSCRIBER}, so remove the setting log.file"));
     }
-    Ok(())
+
+    let path = settings.file.display().to_string();
+    output::check(&settings.file).map_err(|source| LogError::File { path, source }.to_string())
 }
 
 /// Audit lines pass at any level, unless the setting names their target.

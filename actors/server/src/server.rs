@@ -2,10 +2,13 @@
 //! them in order. It chooses the number of threads and decides when the node is ready. It is independent of the command
 //! line.
 
+mod preparation;
 mod security;
 mod visitors;
 
-use crate::modules::{Module, Modules, Stopping};
+pub use preparation::check;
+
+use crate::modules::{Modules, Stopping};
 use crate::operate;
 use crate::settings::methods::MethodSettings;
 use crate::settings::production::{self, AutomationSettings};
@@ -16,6 +19,7 @@ use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::web;
 use futures_util::future::LocalBoxFuture;
+use preparation::Prepared;
 use ringwork_cluster::context::automation::AutomationOptions;
 use ringwork_cluster::context::handoff_monitor::{HandoffSettings, TransferPriority};
 use ringwork_cluster::context::repair_monitor::RepairSettings;
@@ -29,7 +33,6 @@ use ringwork_http::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, 
 use ringwork_http::security::Security;
 use ringwork_net::Transport;
 use ringwork_net::certificates::CertificateError;
-use ringwork_platform::open_files;
 use ringwork_platform::randomness::Randomness;
 use ringwork_platform::spawner::Placement;
 use ringwork_platform::time::Clock;
@@ -37,9 +40,7 @@ use ringwork_runtime::node::{
     ClusterOptions, DataLocation, Ending, Node, NodeBuilder, NodeLimits, NodeOptions, StartError,
 };
 use ringwork_store::{Durability, QueueLimits};
-use security::{
-    accounts_of_secret, certificates, follow_accounts, proxies_setting, security_setting, warn_if_open,
-};
+use security::{follow_accounts, proxies_setting, security_setting, warn_if_open};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -217,47 +218,26 @@ async fn start_serving(
     modules: Modules,
 ) -> Result<Served, ServeError> {
     let Start { recovery, run_time, owns_process } = start;
-    production::check(settings).map_err(ServeError::Module)?;
+    let workers = settings.http.workers_on(std::thread::available_parallelism().map_or(1, usize::from));
+    let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
+    options.rebuild = recovery.rebuilds;
+    let Prepared { builder, mut hosted, security, connections_max } =
+        Prepared::of(settings, options, modules)?;
+    let builder = recovery.allow(builder);
+
     let wanted = settings.http.address;
     let refused = |source| ServeError::Listen { address: wanted, source };
-    // Before anything else: a second node on this address must not touch the first one's data.
+    // Before the start: a second node on this address must not touch the first one's data.
     let listener = listener::listen_when_free(wanted).await.map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
-    let workers = settings.http.workers_on(std::thread::available_parallelism().map_or(1, usize::from));
     let for_operators = settings.http.operators_address.parse().ok();
     let for_operators = for_operators
         .map(|address| listener::listen(address).map_err(|source| ServeError::Listen { address, source }))
         .transpose()?;
 
     crate::traces::start(&settings.node.name).map_err(ServeError::Module)?;
-    let certificates = certificates(settings)?;
-    let accounts_of_secret = accounts_of_secret(settings).map_err(ServeError::Module)?;
-    let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
-    options.transport = Transport::secured(certificates.clone());
-    options.rebuild = recovery.rebuilds;
-    let builder = recovery.allow(member_builder(settings, options));
-
-    // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
-    // module can take a path of the operators.
-    let links = Box::new(operate::replication::Http::new(settings));
-    let operators =
-        Module::without_vnodes().routes(operate::routes).state(|node| Some(node.start_replication(links)));
-    let (builder, mut hosted) =
-        modules.built_in(|_| operators).host(builder, settings).map_err(ServeError::Module)?;
     let ports = hosted.listen().map_err(ServeError::Module)?;
 
-    // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
-    let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
-    let visitors = hosted
-        .open_routes()
-        .and_then(|routes| visitors::of(settings, routes, connections_max))
-        .map_err(ServeError::Module)?;
-
-    let security = Security::new(Some(certificates), hosted.permissions(), Clock::system())
-        .with_accounts_of_secret(accounts_of_secret)
-        .with_visitors(visitors);
-    security.require(settings.security.required);
-    let security = Arc::new(security);
     let run_time =
         run_time.into_iter().chain([security_setting(settings, &security), proxies_setting(&security)]);
     let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;

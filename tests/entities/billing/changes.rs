@@ -62,12 +62,25 @@ types! {
     #[serde(deny_unknown_fields)] struct Strict { first: String }
     struct Skipping { #[serde(default, skip_serializing_if = "String::is_empty")] first: String }
     struct Number(u64);
+    struct Limits { daily: u64 }
+    struct MoreLimits { daily: u64, weekly: Option<u64> }
+    struct Note { text: String }
+    struct SignedNote { text: String, by: Option<String> }
+    struct ShortTerm { #[serde(default = "days::<10>")] days: u64 }
+    struct LongTerm { #[serde(default = "days::<20>")] days: u64 }
+    struct Flat<T> { id: u64, #[serde(flatten)] inner: T }
+    #[serde(tag = "by")] enum Paid<T> { #[default] Cash, Card { fee: Option<T> } }
+    #[serde(tag = "by")] enum MorePaid { #[default] Cash, Card { fee: Option<u64> }, Bank }
     #[derive(Ordered)] enum Two { #[default] Open, Paid }
     #[derive(Ordered)] enum Swapped { Paid, #[default] Open }
     enum Three { #[default] Open, Paid, Void }
     enum Five<T> { #[default] None, A(T), B(T), C(T), D(T), E(T) }
     enum Ends<First, Last> { #[default] None, First(First), Last(Last) }
     enum Other { #[default] Open, Paid, #[serde(other)] Unknown }
+}
+
+fn days<const DAYS: u64>() -> u64 {
+    DAYS
 }
 
 /// It has more than eighty values before those of `T`.
@@ -121,6 +134,12 @@ table! {
     to_option: String => Option<String>, true;
     from_option: Option<u64> => u64, false;
     tuple_to_struct: (String, String) => Full, false;
+    change_default: ShortTerm => LongTerm, false;
+    add_tagged_variant: Paid<u64> => MorePaid, true;
+    remove_tagged_variant: MorePaid => Paid<u64>, false;
+    retype_in_tagged: Paid<u64> => Paid<f64>, false;
+    add_to_flattened: Flat<Name> => Flat<WithOption>, true;
+    rename_in_flattened: Flat<WithOption> => Flat<Renamed>, false;
     list_to_set: Vec<u64> => BTreeSet<u64>, false;
 }
 
@@ -131,6 +150,9 @@ table! {
     add_to_element: Log<Name> => Log<WithOption>, true;
     change_element: Log<u64> => Log<f64>, false;
     remove_option: WithOption => Name, true;
+    add_to_nested: Limits => MoreLimits, true;
+    add_within_option: Option<Note> => Option<SignedNote>, false;
+    add_to_replaced: Name => WithOption, false;
     add_within_list: Vec<Name> => Vec<WithOption>, false;
     reorder_map_key: Map<Two, u64> => Map<Swapped, u64>, false;
     add_within_inner_list: Map<u64, Vec<Name>> => Map<u64, Vec<WithOption>>, false;

@@ -1,7 +1,7 @@
 //! The routes by which the check before a deploy learns what the running program writes, and what it can read.
 
 use crate::call::api::method::Kind;
-use crate::call::api::samples::{Sample, Sampled};
+use crate::call::api::samples::{Sample, Sampled, Samples};
 use crate::service::admin::consensus;
 use crate::store::view::View;
 use actix_web::HttpRequest;
@@ -11,11 +11,13 @@ use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::Api;
 use ringwork_http::front::{AppState, Problem, only_get, only_post};
 use ringwork_server::command::effects;
+use ringwork_server::operate::programs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) const PROGRAM: &str = "/admin/backup/entities/program";
 pub(crate) const TRIAL: &str = "/admin/backup/entities/trial";
@@ -39,6 +41,8 @@ pub(crate) struct MadeUpValue {
     encoded: String,
     /// The same with handles in place of collections, if it has any.
     stored: Option<String>,
+    /// The same without a field that has its default.
+    shortened: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -50,11 +54,22 @@ pub(crate) struct RunningType {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RunningIndex {
+    pub(crate) name: String,
+    pub(crate) definition: u32,
+    /// A digest of its terms for each sample of the state.
+    pub(crate) terms: Vec<u64>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningEntity {
     /// The name under which it is stored.
     pub(crate) name: String,
     pub(crate) version: u32,
     pub(crate) workflow_versions: BTreeMap<String, u32>,
+    /// A digest of the source of each index and workflow.
+    pub(crate) sources: BTreeMap<String, u64>,
+    pub(crate) indexes: Vec<RunningIndex>,
     pub(crate) writing_methods: Vec<String>,
     pub(crate) routes: Vec<String>,
     pub(crate) types: Vec<RunningType>,
@@ -64,6 +79,8 @@ pub(crate) struct RunningEntity {
 pub(crate) struct RunningProgram {
     pub(crate) entities: Vec<RunningEntity>,
     pub(crate) effects: Vec<RunningType>,
+    /// Whether another member states another version of the program.
+    pub(crate) is_mixed: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -94,16 +111,31 @@ impl fmt::Display for TypePlace {
 }
 
 impl From<Sample> for MadeUpValue {
-    fn from(Sample { encoded, stored }: Sample) -> Self {
-        Self { encoded: BASE64_STANDARD.encode(encoded), stored: stored.map(|it| BASE64_STANDARD.encode(it)) }
+    fn from(Sample { encoded, stored, shortened }: Sample) -> Self {
+        let encode = |bytes| BASE64_STANDARD.encode(bytes);
+        Self { encoded: encode(encoded), stored: stored.map(encode), shortened: shortened.map(encode) }
     }
 }
 
 impl MadeUpValue {
     pub(crate) fn decode(&self) -> Result<Sample, base64::DecodeError> {
-        let stored = self.stored.as_ref().map(|stored| BASE64_STANDARD.decode(stored)).transpose()?;
-        Ok(Sample { encoded: BASE64_STANDARD.decode(&self.encoded)?, stored })
+        let decode =
+            |text: &Option<String>| text.as_ref().map(|text| BASE64_STANDARD.decode(text)).transpose();
+        let encoded = BASE64_STANDARD.decode(&self.encoded)?;
+        Ok(Sample { encoded, stored: decode(&self.stored)?, shortened: decode(&self.shortened)? })
     }
+}
+
+/// For each index of the entity, in their order, a digest of its terms for each of these states.
+pub(crate) fn digests_of_terms(kind: &Kind, states: &[Sample], empty: &Rc<View>) -> Vec<Vec<u64>> {
+    let mut digests = vec![Vec::new(); kind.indexes.len()];
+    for terms in states.iter().filter(|_| !kind.indexes.is_empty()).map(|state| state.terms(kind, empty)) {
+        for (index, digests) in kind.indexes.iter().zip(&mut digests) {
+            let label = index.label();
+            digests.push(terms.with_label(&label).fold(0, |digest, term| xxh3_64_with_seed(term, digest)));
+        }
+    }
+    digests
 }
 
 impl TypePlace {
@@ -156,31 +188,58 @@ async fn off_thread<T: Send + 'static>(
     done.map(Json).map_err(|error| Problem::failed(error.to_string()))
 }
 
-async fn show_program(state: Data<AppState>, request: HttpRequest) -> Result<Json<RunningProgram>, Problem> {
-    Query::parse_only(&request, &[])?;
-    let kinds = Vec::from_iter(consensus(&state)?.local.entities.values().copied());
+impl RunningType {
+    fn of(place: TypePlace, Samples { values, is_complete }: Samples) -> Self {
+        Self { place, samples: values.into_iter().map(MadeUpValue::from).collect(), is_complete }
+    }
+}
 
-    off_thread(move |empty| {
-        let sample = |(place, sampled): (TypePlace, Sampled)| {
-            let (samples, is_complete) = sampled.samples(empty);
-            RunningType { place, samples: samples.into_iter().map(MadeUpValue::from).collect(), is_complete }
-        };
-        let describe = |kind: &Kind| RunningEntity {
+impl RunningEntity {
+    fn of(kind: &Kind, empty: &Rc<View>) -> Self {
+        let mut indexes = Vec::new();
+        let mut types = Vec::new();
+        for (place, sampled) in types_of(kind) {
+            let samples = sampled.samples(empty, matches!(place, TypePlace::Arguments(_)));
+            if place == TypePlace::State {
+                let digests = kind.indexes.iter().map(|index| index.id()).zip(digests_of_terms(
+                    kind,
+                    &samples.values,
+                    empty,
+                ));
+                indexes.extend(digests.map(|(id, terms)| RunningIndex {
+                    name: id.name,
+                    definition: id.definition,
+                    terms,
+                }));
+            }
+            types.push(RunningType::of(place, samples));
+        }
+
+        let writing_methods = kind.methods.iter().filter(|method| method.writes);
+        Self {
             name: kind.name.to_owned(),
             version: kind.version,
             workflow_versions: kind.workflows.iter().map(|it| (it.name.to_owned(), it.version)).collect(),
-            writing_methods: kind
-                .methods
-                .iter()
-                .filter(|it| it.writes)
-                .map(|it| it.name.to_owned())
-                .collect(),
+            sources: kind.sources.iter().map(|(name, digest)| ((*name).to_owned(), *digest)).collect(),
+            indexes,
+            writing_methods: writing_methods.map(|method| method.name.to_owned()).collect(),
             routes: (kind.offers)(),
-            types: types_of(kind).into_iter().map(sample).collect(),
-        };
+            types,
+        }
+    }
+}
+
+async fn show_program(state: Data<AppState>, request: HttpRequest) -> Result<Json<RunningProgram>, Problem> {
+    Query::parse_only(&request, &[])?;
+    let kinds = Vec::from_iter(consensus(&state)?.local.entities.values().copied());
+    let is_mixed = programs::differ(&state).await;
+
+    off_thread(move |empty| {
+        let sample = |(place, sampled): (_, Sampled)| RunningType::of(place, sampled.samples(empty, false));
         RunningProgram {
-            entities: kinds.iter().map(describe).collect(),
+            entities: kinds.iter().map(|kind| RunningEntity::of(kind, empty)).collect(),
             effects: types_of_effects().into_iter().map(sample).collect(),
+            is_mixed,
         }
     })
     .await

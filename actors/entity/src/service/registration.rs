@@ -65,6 +65,7 @@ pub(crate) fn kind_of<E: Registered>() -> Kind {
         offers: super::routes::offers::<E>,
         presence: E::PRESENCE,
         workflows: E::WORKFLOWS,
+        sources: E::SOURCES,
         type_id: TypeId::of::<E>(),
     }
 }

@@ -66,6 +66,9 @@ pub trait Registered: Entity {
     /// Its functions with `#[workflow]`.
     #[doc(hidden)]
     const WORKFLOWS: &'static [Workflow] = &[];
+    /// A digest of the source of each index and workflow, by its name.
+    #[doc(hidden)]
+    const SOURCES: &'static [(&'static str, u64)] = &[];
 }
 
 /// A method with a route.

@@ -1,13 +1,11 @@
 //! The types of a program's effects, for commands that check stored ones. A command has no node that it could ask.
 
-use ringwork_core::internal::value::{self, sampler::Sampler};
+use ringwork_core::internal::value;
+use ringwork_core::internal::value::sampler::{self, Sampler};
 use ringwork_core::module::outbox::Effect;
 use ringwork_platform::locks::locked;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-
-/// More than any decoder takes.
-const NESTING_MAX: usize = 256;
 
 type Check = fn(&[u8]) -> Result<(), String>;
 
@@ -17,22 +15,18 @@ type Check = fn(&[u8]) -> Result<(), String>;
 pub struct EffectType {
     check: Check,
     /// Makes up a value, and encodes it.
-    pub make: fn(&mut Sampler) -> Result<Vec<u8>, String>,
+    pub make: fn(&mut Sampler) -> Option<Vec<u8>>,
     /// Decodes a value, and encodes it again.
     pub rewrite: fn(&[u8]) -> Result<Vec<u8>, String>,
 }
 
 static EFFECTS: Mutex<BTreeMap<&str, EffectType>> = Mutex::new(BTreeMap::new());
 
-fn encode(effect: &impl Effect) -> Result<Vec<u8>, String> {
-    value::encode_unchecked(effect, NESTING_MAX).map_err(|error| error.to_string())
-}
-
 pub(crate) fn register<E: Effect>() {
     let effect = EffectType {
         check: |body| value::read::<E>(body).map(drop),
-        make: |sampler| encode(&E::deserialize(sampler).map_err(|error| error.to_string())?),
-        rewrite: |body| encode(&value::read::<E>(body)?),
+        make: |sampler| sampler::encode(&sampler.make::<E>()?).ok(),
+        rewrite: |body| sampler::encode(&value::read::<E>(body)?),
     };
     locked(&EFFECTS).insert(E::NAME, effect);
 }

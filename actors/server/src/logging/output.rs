@@ -161,11 +161,17 @@ fn identity(file: &Metadata) -> (u64, u64) {
     (file.dev(), file.ino())
 }
 
-fn open(path: &Path) -> io::Result<(Lines, (u64, u64))> {
-    // Opening a FIFO would block until it has a reader.
-    if fs::metadata(path).is_ok_and(|there| !there.is_file()) {
-        return Err(io::Error::other("it is no regular file"));
+/// Fails unless the file is a regular one, or does not exist yet. Opening a FIFO would block until it has a reader.
+pub(super) fn check(path: &Path) -> io::Result<()> {
+    match fs::metadata(path) {
+        Ok(there) if !there.is_file() => Err(io::Error::other("it is no regular file")),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
+}
+
+fn open(path: &Path) -> io::Result<(Lines, (u64, u64))> {
+    check(path)?;
     if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
         fs::create_dir_all(directory)?;
     }

@@ -51,6 +51,12 @@ pub(super) fn own(state: &AppState) -> Option<ProgramIdentity> {
     state.module::<ProgramIdentity>().ok().cloned()
 }
 
+/// Whether the members that answer run different versions.
+#[doc(hidden)]
+pub async fn differ(state: &AppState) -> bool {
+    RunningProgram::all_in(&reports_of_members(state).await).len() > 1
+}
+
 pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     if let Err(problem) = Query::parse_only(&request, &[]) {
         return problem.response();

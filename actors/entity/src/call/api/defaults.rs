@@ -11,13 +11,14 @@ use crate::call::wire::encoding::{JSON_PREFIX, NAMED_PREFIX, named};
 use ringwork_core::internal::value;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
-/// Each trial decodes all arguments, so there are only this many for defaults, and as many for sets.
-const TRIALS_MAX: usize = 128;
+/// Each trial decodes all arguments on the caller's thread. So defaults and sets each get these bytes in all, and a
+/// number of trials in this range.
+const TRIED_BYTES_MAX: usize = 2 * 1024 * 1024;
+const TRIALS: RangeInclusive<usize> = 4..=256;
 /// The header of a client cannot have more.
 const SENDERS_PATHS_MAX: usize = HEADER_BYTES_MAX / 4;
-/// The fields of one name are tried together, and up to this many also one by one.
-const SEPARATE_TRIALS_MAX: usize = 32;
 /// The fields within larger arguments are not tried.
 const NESTED_BYTES_MAX: usize = 64 * 1024;
 /// Proxies refuse long headers.
@@ -79,15 +80,35 @@ fn edit(tree: &mut rmpv::Value, path: &[String], change: &dyn Fn(&mut Fields, us
     }
 }
 
-/// Calls `change` with each list at the path.
-fn edit_json(value: &mut Value, path: &[String], change: fn(&mut Vec<Value>)) {
+/// The lists at a path, or those that many levels of lists further in, as in a `Vec<HashSet<_>>`.
+type ListPlace = (Path, usize);
+
+/// Calls `change` with each list at the place.
+fn edit_json(value: &mut Value, path: &[String], level: usize, change: fn(&mut Vec<Value>)) {
     match (value, path) {
-        (Value::Array(elements), []) => change(elements),
+        (Value::Array(elements), []) if level == 0 => change(elements),
         (Value::Array(elements), _) => {
-            elements.iter_mut().for_each(|element| edit_json(element, path, change))
+            let level = if path.is_empty() { level - 1 } else { level };
+            elements.iter_mut().for_each(|element| edit_json(element, path, level, change))
         }
         (value, [name, rest @ ..]) => {
-            value.get_mut(name).into_iter().for_each(|it| edit_json(it, rest, change))
+            value.get_mut(name).into_iter().for_each(|it| edit_json(it, rest, level, change))
+        }
+        _ => {}
+    }
+}
+
+fn lists_at<'a>(value: &'a Value, (path, level): &ListPlace) -> Vec<&'a Vec<Value>> {
+    let lists = values_at(value, path).into_iter().filter_map(Value::as_array).collect();
+    (0..*level)
+        .fold(lists, |lists: Vec<_>, _| lists.into_iter().flatten().filter_map(Value::as_array).collect())
+}
+
+fn duplicate_first(tree: &mut rmpv::Value, level: usize) {
+    match (tree, level) {
+        (rmpv::Value::Array(elements), 0) => elements.extend(elements.first().cloned()),
+        (rmpv::Value::Array(elements), _) => {
+            elements.iter_mut().for_each(|it| duplicate_first(it, level - 1))
         }
         _ => {}
     }
@@ -118,7 +139,7 @@ fn add_paths(
 
 /// The paths in groups with the same depth and last name, such as one field in all values of a map. The outer ones
 /// come first. The keys of a large map must not use up the trials, so they are the first to be left out.
-fn grouped_paths(value: &Value, depth_max: usize) -> Vec<Vec<Path>> {
+fn grouped_paths(value: &Value, depth_max: usize, trials_max: usize) -> Vec<Vec<Path>> {
     let mut paths = BTreeMap::new();
     add_paths(value, &[], 0, depth_max, &mut paths);
 
@@ -130,13 +151,13 @@ fn grouped_paths(value: &Value, depth_max: usize) -> Vec<Vec<Path>> {
 
     let mut groups = Vec::from_iter(groups.into_values());
     groups.sort_by_key(|(width, paths)| width / paths.len());
-    groups.truncate(TRIALS_MAX);
+    groups.truncate(trials_max);
     groups.sort_by_key(|(_, paths)| paths[0].len());
     groups.into_iter().map(|(_, paths)| paths).collect()
 }
 
-fn is_long_list(value: &Value) -> bool {
-    value.as_array().is_some_and(|elements| elements.len() > 1)
+fn has_long_list(value: &Value) -> bool {
+    value.as_array().is_some_and(|elements| elements.len() > 1 || elements.iter().any(has_long_list))
 }
 
 fn has_fields(value: &Value) -> bool {
@@ -163,25 +184,25 @@ impl Whole {
         [NAMED_PREFIX, &packed(&tree)].concat()
     }
 
-    /// With the first element of each list at the path once more.
-    fn with_duplicates(&self, path: &[String]) -> Vec<u8> {
+    /// With the first element of each list at the place once more.
+    fn with_duplicates(&self, (path, level): &ListPlace) -> Vec<u8> {
         let Some(mut tree) = self.tree.clone() else {
             let mut value = self.value.clone();
-            edit_json(&mut value, path, |elements| elements.extend(elements.first().cloned()));
+            edit_json(&mut value, path, *level, |elements| elements.extend(elements.first().cloned()));
             return as_json(&value);
         };
 
-        edit(&mut tree, path, &|fields, place| {
-            if let rmpv::Value::Array(elements) = &mut fields[place].1 {
-                elements.extend(elements.first().cloned());
-            }
-        });
+        edit(&mut tree, path, &|fields, place| duplicate_first(&mut fields[place].1, *level));
         [NAMED_PREFIX, &packed(&tree)].concat()
     }
 }
 
 fn as_json(value: &Value) -> Vec<u8> {
     [JSON_PREFIX, value.to_string().as_bytes()].concat()
+}
+
+fn trials_max_for(encoded: &[u8]) -> usize {
+    (TRIED_BYTES_MAX / encoded.len().max(1)).clamp(*TRIALS.start(), *TRIALS.end())
 }
 
 fn depth_max_for(encoded: &[u8]) -> usize {
@@ -197,7 +218,7 @@ impl Defaults {
     pub(crate) fn may_be_among(&self, arguments: &Value) -> bool {
         let may_have_one = |(name, value): (&String, &Value)| {
             has_fields(value)
-                || is_long_list(value)
+                || has_long_list(value)
                 || !value.is_null() && !self.required.contains(&name.as_str())
         };
         arguments.as_object().is_some_and(|fields| fields.iter().any(may_have_one))
@@ -221,7 +242,9 @@ impl Defaults {
         };
 
         let mut found = Vec::<Path>::new();
-        for mut paths in grouped_paths(&whole.value, depth_max) {
+        let groups = grouped_paths(&whole.value, depth_max, trials_max_for(encoded));
+        let mut spare_trials = trials_max_for(encoded) - groups.len();
+        for mut paths in groups {
             paths.retain(|path| {
                 let is_required = path.len() == 1 && self.required.contains(&path[0].as_str());
                 !is_required && !found.iter().any(|outer| path.starts_with(outer))
@@ -233,7 +256,8 @@ impl Defaults {
             // Different structs can have a field of the same name, of which only some have a default.
             match try_without(&paths) {
                 Some(defaults) => found.extend(defaults),
-                None if (2..=SEPARATE_TRIALS_MAX).contains(&paths.len()) => {
+                None if (2..=spare_trials).contains(&paths.len()) => {
+                    spare_trials -= paths.len();
                     found.extend(paths.chunks(1).filter_map(try_without).flatten())
                 }
                 None => {}
@@ -243,21 +267,24 @@ impl Defaults {
     }
 
     /// The lists that drop a duplicate, the inner ones first.
-    fn find_sets(&self, encoded: &[u8]) -> Vec<Path> {
+    fn find_sets(&self, encoded: &[u8]) -> Vec<ListPlace> {
         let Some(whole) = self.read(encoded) else { return Vec::new() };
-        let count_at = |value: &Value, path: &[String]| -> usize {
-            values_at(value, path).into_iter().filter_map(Value::as_array).map(Vec::len).sum()
-        };
-        let is_set = |path: &Path| {
-            let read = self.read(&whole.with_duplicates(path));
-            read.is_some_and(|read| count_at(&read.value, path) == count_at(&whole.value, path))
+        let count_at =
+            |value: &Value, place: &_| lists_at(value, place).into_iter().map(Vec::len).sum::<usize>();
+        let is_set = |place: &ListPlace| {
+            let read = self.read(&whole.with_duplicates(place));
+            read.is_some_and(|read| count_at(&read.value, place) == count_at(&whole.value, place))
         };
 
-        let paths = grouped_paths(&whole.value, depth_max_for(encoded)).into_iter().flatten();
-        let lists = paths.filter(|path| values_at(&whole.value, path).into_iter().any(is_long_list));
-        let mut sets = Vec::from_iter(lists.take(TRIALS_MAX).filter(is_set));
-        sets.reverse();
-        sets
+        let mut places = Vec::new();
+        for path in grouped_paths(&whole.value, depth_max_for(encoded), *TRIALS.end()).into_iter().flatten() {
+            let levels = (0..).map(|level| (path.clone(), level));
+            places.extend(levels.take_while(|place| count_at(&whole.value, place) > 0));
+        }
+        places.retain(|place| lists_at(&whole.value, place).iter().any(|list| list.len() > 1));
+
+        places.truncate(trials_max_for(encoded));
+        places.into_iter().rev().filter(is_set).collect()
     }
 
     fn find_nested(&self, encoded: &[u8]) -> Vec<Path> {
@@ -273,8 +300,8 @@ impl Defaults {
 
         let mut sorted = shortest.clone();
         sorted.sort_all_objects();
-        for path in self.find_sets(encoded) {
-            edit_json(&mut sorted, &path, |elements| elements.sort_by_cached_key(Value::to_string));
+        for (path, level) in self.find_sets(encoded) {
+            edit_json(&mut sorted, &path, level, |elements| elements.sort_by_cached_key(Value::to_string));
         }
         let mut forms = vec![sorted, shortest, arguments.clone()];
 
@@ -307,77 +334,4 @@ pub fn without_last_default<M: Message>(json: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde::{Deserialize, Serialize};
-    use serde_json::json;
-    use std::collections::HashSet;
-
-    #[derive(Serialize, Deserialize)]
-    struct Line {
-        count: u64,
-        #[serde(default)]
-        is_gift: bool,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    struct Order {
-        lines: Vec<Line>,
-        flags: BTreeMap<String, bool>,
-        #[serde(default = "euro")]
-        currency: String,
-    }
-
-    fn euro() -> String {
-        "EUR".to_owned()
-    }
-
-    fn shortest(arguments: Value) -> Value {
-        let encoded = [JSON_PREFIX, arguments.to_string().as_bytes()].concat();
-        Defaults { required: &["lines", "flags"], reread: reread::<Order> }
-            .forms(&encoded, &arguments, &[])
-            .remove(0)
-    }
-
-    #[test]
-    fn defaults_are_left_out_at_any_depth_but_empty_values_are_not() {
-        let flags = json!({ "fast": false });
-        assert_eq!(
-            shortest(
-                json!({ "lines": [{ "count": 0, "is_gift": false }], "flags": flags, "currency": "EUR" })
-            ),
-            json!({ "lines": [{ "count": 0 }], "flags": flags })
-        );
-
-        let lines = json!([{ "count": 1, "is_gift": false }, { "count": 1, "is_gift": true }]);
-        let other = json!({ "lines": lines, "flags": {}, "currency": "" });
-        assert_eq!(shortest(other.clone()), other);
-    }
-
-    #[derive(Serialize, Deserialize)]
-    struct Booking<Key: Ord> {
-        seats: BTreeMap<Key, Line>,
-        stops: Vec<u8>,
-        tags: HashSet<u8>,
-    }
-
-    fn shortest_booking<Key: Stored + Ord>(keys: impl Iterator<Item = Key>) -> Value {
-        let seats = keys.map(|key| (key, Line { count: 1, is_gift: false })).collect();
-        let encoded = named(&Booking { seats, stops: vec![2, 1], tags: (0..10).collect() }).unwrap();
-        let defaults = Defaults { required: &[], reread: reread::<Booking<Key>> };
-        defaults.forms(&encoded, &for_digest(&encoded), &[]).remove(0)
-    }
-
-    #[test]
-    fn sets_are_sorted_and_defaults_are_found_in_any_map() {
-        for form in
-            [shortest_booking((0..300).map(|key| key.to_string())), shortest_booking([(1, 2)].into_iter())]
-        {
-            assert!(
-                form["seats"].as_object().unwrap().values().all(|line| *line == json!({ "count": 1 })),
-                "{form}"
-            );
-            assert_eq!([&form["stops"], &form["tags"]], [&json!([2, 1]), &json!(Vec::from_iter(0..10))]);
-        }
-    }
-}
+mod tests;

@@ -6,7 +6,7 @@ mod awaits;
 pub(crate) mod execution;
 pub(crate) mod host;
 pub(crate) mod journal;
-mod step_error;
+pub(crate) mod step_error;
 
 pub use step_error::StepError;
 

@@ -154,6 +154,7 @@ pub(crate) struct Kind {
     pub(crate) offers: fn() -> Vec<String>,
     pub(crate) presence: Option<TellPresence>,
     pub(crate) workflows: &'static [Workflow],
+    pub(crate) sources: &'static [(&'static str, u64)],
     pub(crate) type_id: TypeId,
 }
 

@@ -3,36 +3,45 @@
 //! The running program makes up values of its type. The new program must read each of them, and write it back so that
 //! the running one finds the same in it. So an added field or variant passes, and a removed or changed one does not.
 
+pub(crate) mod comparison;
+mod fields;
+
 use crate::call::api::collection::scope::{Access, Pass};
 use crate::call::api::entity::Value as Stored;
-use crate::call::api::state::tree::{name_of, packed, parse};
-use crate::call::api::{inspect, state};
-use crate::call::wire::encoding::{NAMED_PREFIX, named};
-use crate::error::{EntityError, panic_text};
+use crate::call::api::method::Kind;
+use crate::call::api::state;
+use crate::call::api::state::tree::{Format, parse};
+use crate::error::panic_text;
+use crate::store::indexes::Terms;
 use crate::store::rows::Address;
 use crate::store::view::View;
 use ringwork_core::internal::value;
 use ringwork_core::internal::value::sampler::{self, Sampler};
 use ringwork_core::module::call_id::CallId;
 use ringwork_server::command::effects::EffectType;
-use rmpv::Value;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 /// All samples of one type together.
 const SAMPLED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The fields of one type that are also tried with an empty value.
-const EMPTIED_FIELDS_MAX: usize = 256;
-
 /// A value, as a program writes it.
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 pub(crate) struct Sample {
     /// With the elements of its collections in their places.
     pub(crate) encoded: Vec<u8>,
     /// With their handles instead, which tell the order of a map's keys. `None` if that is the same.
     pub(crate) stored: Option<Vec<u8>>,
+    /// The same value as a client may send it, without a field that has its default.
+    pub(crate) shortened: Option<Vec<u8>>,
+}
+
+/// The samples of one type.
+pub(crate) struct Samples {
+    pub(crate) values: Vec<Sample>,
+    /// Whether they show all parts of the type.
+    pub(crate) is_complete: bool,
 }
 
 type Written = Result<Sample, String>;
@@ -42,39 +51,30 @@ type Written = Result<Sample, String>;
 pub(crate) enum Sampled {
     /// A state, arguments or a reply.
     OfEntity {
-        make: fn(&mut Sampler, &Rc<Access>) -> Written,
+        make: fn(&mut Sampler, &Rc<Access>) -> Option<Sample>,
         /// Without an access it only reads, and returns an empty sample.
         rewrite: fn(&[u8], Option<&Rc<Access>>) -> Written,
     },
     Effect(EffectType),
 }
 
-/// How a program writes a sample back, if not as it was.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Change {
-    /// The field is gone.
-    Removed,
-    /// It is gone, and its struct has a new field.
-    Renamed,
-    /// It has another type or value.
-    Altered,
-    /// It has become a `Map` or a `Log`, or has ceased to be one.
-    Moved,
-    /// It is new, within an element of a plain list.
-    AddedInList,
-}
-
-fn write(encode: &dyn Fn() -> Result<Vec<u8>, EntityError>, access: &Rc<Access>) -> Written {
+fn write(encode: &dyn Fn() -> Result<Vec<u8>, String>, access: &Rc<Access>) -> Written {
     let encode_for = |pass| {
         let _pass = access.enter(pass);
-        encode().map_err(|error| error.to_string())
+        encode()
     };
     let encoded = encode_for(Pass::Export)?;
-    Ok(Sample { stored: Some(encode_for(Pass::Write)?).filter(|stored| *stored != encoded), encoded })
+    Ok(Sample {
+        stored: Some(encode_for(Pass::Write)?).filter(|stored| *stored != encoded),
+        ..Sample::of(encoded)
+    })
 }
 
-/// Runs an author's serde code as for a key that has no elements, and that nothing stores.
-fn on_empty_key(view: &Rc<View>, code: impl FnOnce(&Rc<Access>) -> Written) -> Written {
+/// Runs an author's code as for a key that has no elements, and that nothing stores.
+fn on_empty_key<T>(
+    view: &Rc<View>,
+    code: impl FnOnce(&Rc<Access>) -> Result<T, String>,
+) -> Result<T, String> {
     let address = Address::new("sample", b"sample").map_err(|error| error.to_string())?;
     let access = Access::new(view.clone(), address, CallId::default());
     let _pass = access.enter(Pass::Read);
@@ -85,32 +85,22 @@ fn on_empty_key(view: &Rc<View>, code: impl FnOnce(&Rc<Access>) -> Written) -> W
     })
 }
 
-/// Copies of a value, each with another of its fields emptied.
-fn with_an_empty_field(tree: &Value) -> Box<dyn Iterator<Item = Value> + '_> {
-    match tree {
-        Value::Map(fields) => Box::new(fields.iter().enumerate().flat_map(move |(place, (_, value))| {
-            let empty = match value {
-                Value::Array(_) => Some(Value::Array(Vec::new())),
-                Value::Map(_) => Some(Value::Map(Vec::new())),
-                Value::String(_) => Some("".into()),
-                Value::Integer(_) => Some(0.into()),
-                Value::Boolean(_) => Some(false.into()),
-                _ => None,
-            };
-            empty.into_iter().chain(with_an_empty_field(value)).map(move |value| {
-                let mut fields = fields.clone();
-                fields[place].1 = value;
-                Value::Map(fields)
-            })
-        })),
-        Value::Array(elements) => Box::new(
-            elements
-                .last()
-                .into_iter()
-                .flat_map(with_an_empty_field)
-                .map(|last| Value::Array([&elements[..elements.len() - 1], &[last]].concat())),
-        ),
-        _ => Box::new(std::iter::empty()),
+impl Sample {
+    fn of(encoded: Vec<u8>) -> Self {
+        Self { encoded, ..Self::default() }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.encoded.len()
+            + [&self.stored, &self.shortened].into_iter().flatten().map(Vec::len).sum::<usize>()
+    }
+
+    /// The index terms of a key that has this state. It has none if an index fails for it.
+    pub(crate) fn terms(&self, kind: &Kind, empty: &Rc<View>) -> Terms {
+        let stored = state::with_version(kind.version, self.encoded.clone());
+        let examine =
+            |access: &_| (kind.examine)(&stored, access, &mut |_| {}).map_err(|error| error.to_string());
+        on_empty_key(empty, examine).map(|(_, terms)| terms).unwrap_or_default()
     }
 }
 
@@ -118,138 +108,122 @@ impl Sampled {
     pub(crate) const fn of<T: Stored>() -> Self {
         Self::OfEntity {
             make: |sampler, access| {
-                let value = T::deserialize(sampler).map_err(|error| error.to_string())?;
-                write(&|| named(&value), access)
+                let value = sampler.make::<T>()?;
+                write(&|| sampler::encode(&value), access).ok()
             },
             rewrite: |encoded, access| {
                 let value = value::read::<T>(encoded)?;
-                access.map_or_else(|| Ok(Sample::default()), |access| write(&|| named(&value), access))
+                access.map_or_else(
+                    || Ok(Sample::default()),
+                    |access| write(&|| sampler::encode(&value), access),
+                )
             },
         }
     }
 
-    /// Returns the samples, and whether they show all parts of the type.
-    pub(crate) fn samples(&self, empty: &Rc<View>) -> (Vec<Sample>, bool) {
-        let make = |sampler: &mut Sampler| {
-            on_empty_key(empty, |access| match self {
-                Self::OfEntity { make, .. } => make(sampler, access),
-                Self::Effect(effect) => {
-                    (effect.make)(sampler).map(|encoded| Sample { encoded, stored: None })
-                }
-            })
+    /// With `shortens`, there are also samples that show the default of each field.
+    pub(crate) fn samples(&self, empty: &Rc<View>, shortens: bool) -> Samples {
+        let mut make = |sampler: &mut Sampler| {
+            let made = on_empty_key(empty, |access| match self {
+                Self::OfEntity { make, .. } => Ok(make(sampler, access)),
+                Self::Effect(effect) => Ok((effect.make)(sampler).map(Sample::of)),
+            });
+            made.ok().flatten()
         };
-        let (mut samples, is_complete) = sampler::collect(|sampler| make(sampler).ok());
+        let structs_in =
+            |sample: &Sample| parse(&sample.encoded).map(|it| fields::structs(&it)).unwrap_or_default();
+        let (made, is_complete) = sampler::collect(&mut make, structs_in);
 
-        // A program can leave an empty field out, or refuse it.
-        let first = samples.first().and_then(|sample| parse(&sample.encoded));
-        for tree in first.iter().flat_map(with_an_empty_field).take(EMPTIED_FIELDS_MAX) {
-            let emptied = Sample { encoded: [NAMED_PREFIX, &packed(&tree)].concat(), stored: None };
-            samples.extend(self.rewrite(&emptied, empty).ok());
-        }
-
-        // A program must never differ from itself.
-        let count = samples.len();
+        let mut samples = Samples { values: Vec::new(), is_complete };
+        let mut seen_values = BTreeSet::new();
+        let mut seen_fields = BTreeSet::new();
         let mut bytes = 0;
-        samples.retain(|sample| {
-            bytes += sample.bytes();
-            bytes <= SAMPLED_BYTES_MAX
-                && self.rewrite(sample, empty).is_ok_and(|again| sample.changes_to(&again).is_empty())
-        });
-        let has_all = samples.len() == count;
-        (samples, is_complete && has_all)
+        for sample in made.into_iter().filter(|sample| seen_values.insert(sample.encoded.clone())) {
+            // A program must never differ from itself.
+            if !self.keeps(&sample, empty) {
+                samples.is_complete = false;
+                continue;
+            }
+
+            let variations = self.variations(&sample.encoded, &mut seen_fields, shortens, empty);
+            for sample in std::iter::once(sample).chain(variations) {
+                bytes += sample.bytes();
+                if bytes > SAMPLED_BYTES_MAX {
+                    return Samples { is_complete: false, ..samples };
+                }
+                samples.values.push(sample);
+            }
+        }
+        samples
+    }
+
+    fn keeps(&self, sample: &Sample, empty: &Rc<View>) -> bool {
+        self.rewrite(sample, empty)
+            .is_ok_and(|again| sample.changes_to(&again, &Default::default()).is_empty())
+    }
+
+    /// Each field that is not yet `seen` is emptied, because a program can leave an empty field out, or refuse it.
+    fn variations(
+        &self,
+        encoded: &[u8],
+        seen: &mut BTreeSet<String>,
+        shortens: bool,
+        empty: &Rc<View>,
+    ) -> impl Iterator<Item = Sample> + use<'_> {
+        let parsed = Format::of(encoded).zip(parse(encoded));
+        let mut places = parsed.as_ref().map(|(_, tree)| fields::places(tree)).unwrap_or_default();
+        places.retain(|place| seen.insert(place.path.clone()));
+
+        let empty = empty.clone();
+        places.into_iter().flat_map(move |place| {
+            let Some((format, tree)) = &parsed else { return Vec::new() };
+            let read = |bytes: &Vec<u8>| self.rewrite(&Sample::of(bytes.clone()), &empty).ok();
+
+            let emptied = place.emptied(tree).and_then(|tree| read(&format.write(tree)));
+            let shortened = shortens.then(|| format.write(place.removed(tree)));
+            let shortened =
+                shortened.and_then(|bytes| read(&bytes).map(|it| Sample { shortened: Some(bytes), ..it }));
+            // This drops the defaults that are random, too.
+            emptied.into_iter().chain(shortened).filter(|sample| self.keeps(sample, &empty)).collect()
+        })
     }
 
     pub(crate) fn rewrite(&self, sample: &Sample, empty: &Rc<View>) -> Written {
         let rewrite = |encoded: &[u8], has_elements: bool| {
             on_empty_key(empty, |access| match self {
                 Self::OfEntity { rewrite, .. } => rewrite(encoded, has_elements.then_some(access)),
-                Self::Effect(effect) => {
-                    (effect.rewrite)(encoded).map(|encoded| Sample { encoded, stored: None })
-                }
+                Self::Effect(effect) => (effect.rewrite)(encoded).map(Sample::of),
             })
         };
 
         // The handles name rows that do not exist, so that form cannot be written again.
         sample.stored.as_deref().map(|stored| rewrite(stored, false)).transpose()?;
-        rewrite(&sample.encoded, true)
+        rewrite(sample.shortened.as_ref().unwrap_or(&sample.encoded), true)
     }
 }
 
-impl Sample {
-    pub(crate) fn bytes(&self) -> usize {
-        self.encoded.len() + self.stored.as_ref().map_or(0, Vec::len)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde::{Deserialize, Serialize};
+
+    #[derive(Serialize, Deserialize)]
+    struct Padded<const BYTES: usize> {
+        #[serde(skip_deserializing, default = "padding::<BYTES>")]
+        padding: String,
+        count: Option<u64>,
     }
 
-    /// The paths of the fields that are a `Map` or a `Log`, with the levels of lists around their elements.
-    fn collections(&self) -> BTreeMap<String, u8> {
-        let handles = self.stored.iter().flat_map(|stored| inspect::collections(&state::shown(stored), ""));
-        handles.map(|(path, handle)| (path, handle.exported_levels())).collect()
+    fn padding<const BYTES: usize>() -> String {
+        "x".repeat(BYTES)
     }
 
-    /// Each has the path of its field.
-    pub(crate) fn changes_to(&self, rewritten: &Self) -> Vec<(Change, String)> {
-        let mut comparison = Comparison { collections: self.collections(), changes: Vec::new() };
-        if let Some((before, after)) = parse(&self.encoded).zip(parse(&rewritten.encoded)) {
-            comparison.compare(&before, &after, "", false, 0);
-        }
+    #[test]
+    fn samples_beyond_their_bound_are_not_complete() {
+        let empty = Rc::new(View::in_memory().unwrap());
+        assert!(Sampled::of::<Padded<100>>().samples(&empty, true).is_complete);
 
-        // A collection that is only added or removed has not moved.
-        let Comparison { collections, mut changes } = comparison;
-        let has_field = |sample: &Self, path: &str| {
-            state::shown(&sample.encoded).pointer(&format!("/{}", path.replace('.', "/"))).is_some()
-        };
-        let others = rewritten.collections();
-        for path in collections.keys().chain(others.keys()) {
-            let is_in_both = collections.contains_key(path) && others.contains_key(path);
-            if !is_in_both && has_field(self, path) && has_field(rewritten, path) {
-                changes.push((Change::Moved, path.clone()));
-            }
-        }
-        changes
-    }
-}
-
-struct Comparison {
-    collections: BTreeMap<String, u8>,
-    changes: Vec<(Change, String)>,
-}
-
-fn field<'a>(fields: &'a [(Value, Value)], name: &Value) -> Option<&'a Value> {
-    fields.iter().find(|(other, _)| other == name).map(|(_, value)| value)
-}
-
-impl Comparison {
-    /// `level` counts the lists since the last field.
-    fn compare(&mut self, before: &Value, after: &Value, path: &str, is_in_list: bool, level: u8) {
-        match (before, after) {
-            (Value::Map(before), Value::Map(after)) => {
-                let below =
-                    |name| if path.is_empty() { name_of(name) } else { format!("{path}.{}", name_of(name)) };
-                let added = after.iter().find(|(name, _)| field(before, name).is_none());
-
-                for (name, value) in before {
-                    match field(after, name) {
-                        Some(rewritten) => self.compare(value, rewritten, &below(name), is_in_list, 0),
-                        None if added.is_some() => self.changes.push((Change::Renamed, below(name))),
-                        None => self.changes.push((Change::Removed, below(name))),
-                    }
-                }
-                self.changes
-                    .extend(added.filter(|_| is_in_list).map(|(name, _)| (Change::AddedInList, below(name))));
-            }
-            (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
-                // The elements of a collection have keys or numbers, so they cannot be confused.
-                let is_in_list =
-                    is_in_list || self.collections.get(path).is_none_or(|levels| level >= *levels);
-                before.iter().zip(after).for_each(|(before, after)| {
-                    self.compare(before, after, path, is_in_list, level.saturating_add(1))
-                });
-            }
-            // Bytes, and numbers of 128 bits, have two forms.
-            (Value::Binary(_), Value::Array(_) | Value::Integer(_))
-            | (Value::Array(_) | Value::Integer(_), Value::Binary(_)) => {}
-            _ if before == after => {}
-            _ => self.changes.push((Change::Altered, path.to_owned())),
-        }
+        let large = Sampled::of::<Padded<{ SAMPLED_BYTES_MAX * 3 / 4 }>>().samples(&empty, true);
+        assert_eq!((large.values.len(), large.is_complete), (1, false));
     }
 }

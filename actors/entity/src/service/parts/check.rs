@@ -1,7 +1,7 @@
 //! `entities check`: whether this program can work with what a cluster or a backup has stored.
 //!
 //! It reads a copy of the rows, one key at a time, with the code that a node would use. It runs no method, step or
-//! effect. Reading order: `report`, `program`, `jobs`, `indexes`, `replay`, `states`.
+//! effect. Reading order: `report`, `types`, `program`, `jobs`, `indexes`, `replay`, `states`.
 
 mod indexes;
 mod jobs;
@@ -9,6 +9,7 @@ mod program;
 mod replay;
 mod report;
 mod states;
+mod types;
 
 pub(crate) use replay::share;
 
@@ -53,6 +54,9 @@ pub(crate) struct Arguments {
     /// Fail for warnings, too.
     #[arg(long)]
     strict: bool,
+    /// A warning that you intend, by its entity and place, as in "accounts, version". May be given more than once.
+    #[arg(long, value_name = "ENTITY, PLACE", requires = "strict")]
+    accept: Vec<String>,
     /// Fail for each key that is not converted yet. Use it when you delete a conversion.
     #[arg(long)]
     converted: bool,
@@ -84,11 +88,11 @@ fn selection(has_terms: bool) -> Selection {
 }
 
 pub(crate) async fn run(arguments: Arguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let Arguments { from, number, strict, converted, limit, config, set, storage, node } = arguments;
+    let Arguments { from, number, strict, accept, converted, limit, config, set, storage, node } = arguments;
     let sources = Sources { file: config, environment: environment(std::env::vars_os()), overrides: set };
     let settings = Settings::load(&sources).map_err(failed)?.settings;
     let kinds = locked(&KINDS).clone();
-    let mut report = Report::new(&kinds, limit, converted);
+    let mut report = Report::new(&kinds, limit, converted, accept);
 
     let (extract, stored_indexes) = match &storage.place_if_given(from.as_deref())? {
         Some(root) => (Extract::of_backup(root, number, SERVICE, selection(false))?.0, None),

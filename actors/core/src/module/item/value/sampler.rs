@@ -2,15 +2,28 @@
 //!
 //! The sampler answers whatever the type asks for. Where there are several answers, it records a choice. If the type
 //! refuses a value, the nearest choice moves on; after a success, enums and options do, until each variant was seen.
+//!
+//! `layout::tracing` also feeds a type with values. It stays apart, because what it finds is stored.
 
-use serde::de::value::{BorrowedStrDeserializer, Error};
-use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Visitor};
+mod guess;
+mod refusal;
+
+pub use guess::WrittenStruct;
+
+use super::{JSON_PREFIX, encode_unchecked, read};
+use guess::Search;
+use refusal::Refusal as Error;
+use serde::Serialize;
+use serde::de::value::BorrowedStrDeserializer;
+use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 use std::collections::BTreeMap;
 
 const ATTEMPTS_MAX: usize = 2048;
 /// The parts of one value.
 const STEPS_MAX: usize = 4096;
 const DEPTH_MAX: usize = 48;
+/// More than a sample can have.
+const ENCODED_LEVELS_MAX: usize = 128;
 
 /// For the usual types that parse a text. The numbers are small, because a type may allocate by them.
 const TEXTS: [&str; 11] = [
@@ -52,21 +65,30 @@ pub struct Sampler {
     path: Vec<Step>,
     step_count: usize,
     has_met_recursion: bool,
+    has_met_untagged_enum: bool,
+    refusal: Error,
     choices: BTreeMap<Vec<Step>, Choice>,
+    searches: BTreeMap<Vec<Step>, Search>,
     /// The enums and options of this attempt that have further variants.
     unfinished: Vec<Vec<Step>>,
+    /// The places of this attempt whose values were guessed.
+    guessed: Vec<Vec<Step>>,
 }
 
-/// Returns the samples, and whether they show all parts of the type. `attempt` deserializes one value.
-pub fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> (Vec<T>, bool) {
+/// Returns the samples, and whether they show all parts of the type. `attempt` calls [`Sampler::make`] once.
+pub fn collect<T>(
+    attempt: &mut dyn FnMut(&mut Sampler) -> Option<T>,
+    structs_in: fn(&T) -> Vec<WrittenStruct>,
+) -> (Vec<T>, bool) {
     let mut sampler = Sampler::default();
     let mut samples = Vec::new();
     let mut is_complete = true;
 
     for _ in 0..ATTEMPTS_MAX {
-        sampler = Sampler { choices: sampler.choices, ..Sampler::default() };
+        sampler = Sampler { choices: sampler.choices, searches: sampler.searches, ..Sampler::default() };
         let has_more = match attempt(&mut sampler) {
             Some(sample) => {
+                sampler.accept_guesses(&|| structs_in(&sample));
                 samples.push(sample);
                 sampler.take_next_variants()
             }
@@ -77,6 +99,8 @@ pub fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> (Vec<T>
                 leaves_out.is_some()
             }
         };
+
+        is_complete &= !sampler.has_met_untagged_enum;
         if !has_more {
             return (samples, is_complete);
         }
@@ -84,7 +108,41 @@ pub fn collect<T>(mut attempt: impl FnMut(&mut Sampler) -> Option<T>) -> (Vec<T>
     (samples, false)
 }
 
+/// With the names of the fields: as MessagePack if the type can read that back, and otherwise as JSON.
+pub fn encode<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Result<Vec<u8>, String> {
+    let packed = encode_unchecked(value, ENCODED_LEVELS_MAX).map_err(|error| error.to_string())?;
+    if read::<T>(&packed).is_ok() {
+        return Ok(packed);
+    }
+
+    let mut json = JSON_PREFIX.to_vec();
+    serde_json::to_writer(&mut json, value).map(|()| json).map_err(|error| error.to_string())
+}
+
 impl Sampler {
+    /// Returns `None` if the type refuses this attempt's value.
+    pub fn make<T: DeserializeOwned>(&mut self) -> Option<T> {
+        T::deserialize(&mut *self).map_err(|refusal| self.refusal = refusal).ok()
+    }
+
+    /// The value for this place, if the type does not say what it wants there.
+    fn guess(&mut self) -> Option<&guess::Part> {
+        let search = self.searches.get(&self.path)?;
+        if !self.guessed.contains(&self.path) {
+            self.guessed.push(self.path.clone());
+        }
+        Some(search.value())
+    }
+
+    fn accept_guesses(&mut self, structs: &dyn Fn() -> Vec<WrittenStruct>) {
+        let written = if self.guessed.is_empty() { Vec::new() } else { structs() };
+        for path in std::mem::take(&mut self.guessed) {
+            if self.searches.get_mut(&path).is_some_and(|search| search.accept(&written)) {
+                self.unfinished.push(path);
+            }
+        }
+    }
+
     fn choose(&mut self, count: usize, first_partial: usize) -> usize {
         let choice =
             self.choices.entry(self.path.clone()).or_insert(Choice { current: 0, count, first_partial });
@@ -103,8 +161,10 @@ impl Sampler {
     fn take_next_variants(&mut self) -> bool {
         for path in &self.unfinished {
             let has_inner = self.unfinished.iter().any(|other| other != path && other.starts_with(path));
-            if let Some(choice) = self.choices.get_mut(path).filter(|_| !has_inner) {
-                choice.current += 1;
+            match (self.searches.get_mut(path), self.choices.get_mut(path)) {
+                _ if has_inner => {}
+                (Some(search), _) => search.take_next(),
+                (None, choice) => choice.into_iter().for_each(|choice| choice.current += 1),
             }
         }
         !self.unfinished.is_empty()
@@ -112,6 +172,13 @@ impl Sampler {
 
     /// Returns whether the next answer leaves a part out; `None` if there is no further answer.
     fn backtrack(&mut self) -> Option<bool> {
+        if let (Error::WantsName, [outer @ .., _]) = (self.refusal, &self.path[..]) {
+            return self.searches.insert(outer.to_vec(), Search::new()).is_none().then_some(false);
+        }
+        if let Some(leaves_out) = self.searches.get_mut(&self.path).and_then(|it| it.refuse(self.refusal)) {
+            return Some(leaves_out);
+        }
+
         (0..=self.path.len()).rev().find_map(|length| {
             let choice = self.choices.get_mut(&self.path[..length]).filter(|it| it.current + 1 < it.count)?;
             choice.current += 1;
@@ -125,7 +192,7 @@ impl Sampler {
             matches!(step, Step::Type(_)) && self.path.iter().filter(|it| **it == step).count() > 1;
         self.step_count += 1;
         if self.has_met_recursion || self.step_count > STEPS_MAX || self.path.len() >= DEPTH_MAX {
-            return Err(Error::custom("the sample is too large"));
+            return Err(Error::Other);
         }
 
         self.path.push(step);
@@ -236,7 +303,6 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         deserialize_char: visit_char('a'),
         deserialize_bytes: visit_bytes(&[1; 16]),
         deserialize_byte_buf: visit_bytes(&[1; 16]),
-        deserialize_identifier: visit_str(TEXTS[0]),
         deserialize_unit: visit_unit(),
         deserialize_ignored_any: visit_unit(),
     }
@@ -244,6 +310,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     /// A `Map` and a `Log` ask in this way, and take a list of their elements.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(value) = self.guess() {
+            return value.deserialize_any(visitor);
+        }
+
+        // Such an enum says nothing about its variants, not even in a refusal. Only its visitor gives it away.
+        self.has_met_untagged_enum |= std::any::type_name::<V>().contains("::ContentVisitor");
         match self.choose(2 + LENGTHS.len(), 1 + LENGTHS.len()) {
             0 => visitor.visit_str(TEXTS[0]),
             1 => visitor.visit_u64(1),
@@ -253,6 +325,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_borrowed_str(TEXTS[self.choose(TEXTS.len(), TEXTS.len())])
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+        Err(Error::WantsName)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -280,6 +356,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(value) = self.guess() {
+            return value.deserialize_any(visitor);
+        }
+
         let count = 1 - self.choose(2, 1);
         visitor.visit_map(self.parts(count, |_| Step::Key))
     }
@@ -315,74 +395,11 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     ) -> Result<V::Value, Error> {
         self.within(Step::Type(name), |sampler| {
             let position = sampler.choose_variant(variants.len());
-            let variant = variants.get(position).ok_or_else(|| Error::custom("the enum is empty"))?;
+            let variant = variants.get(position).ok_or(Error::Other)?;
             sampler.within(Step::Variant(position), |sampler| visitor.visit_enum(Variant(sampler, variant)))
         })
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde::de::DeserializeOwned;
-    use serde::{Deserialize, Serialize};
-    use serde_json::{Value, json};
-
-    #[track_caller]
-    fn samples<T: Serialize + DeserializeOwned>(is_complete: bool) -> Value {
-        let found = collect(|sampler| T::deserialize(sampler).ok());
-        assert_eq!(found.1, is_complete);
-        json!(found.0)
-    }
-
-    #[derive(Serialize, Deserialize)]
-    enum Payment {
-        Card { is_stored: Option<bool> },
-        Cash,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(try_from = "String")]
-    struct Email(String);
-
-    impl TryFrom<String> for Email {
-        type Error = &'static str;
-
-        fn try_from(text: String) -> Result<Self, Self::Error> {
-            text.contains('@').then_some(Self(text)).ok_or("it is no address")
-        }
-    }
-
-    #[derive(Serialize, Deserialize)]
-    struct Folder {
-        #[serde(alias = "address")]
-        owner: Email,
-        inner: Option<Box<Folder>>,
-    }
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(tag = "kind")]
-    enum Tagged {
-        Only,
-    }
-
-    #[test]
-    fn each_variant_is_seen_at_any_depth() {
-        assert_eq!(
-            samples::<(Payment, Option<i8>)>(true),
-            json!([[{ "Card": { "is_stored": true } }, -1], [{ "Card": { "is_stored": null } }, null], ["Cash", null]])
-        );
-    }
-
-    #[test]
-    fn a_parsed_text_is_found_and_a_recursion_ends() {
-        let leaf = json!({ "owner": "ann@example.com", "inner": null });
-        assert_eq!(samples::<Folder>(true), json!([{ "owner": "ann@example.com", "inner": leaf }, leaf]));
-    }
-
-    #[test]
-    fn a_type_that_takes_no_sample_is_left_out_where_that_is_possible() {
-        assert_eq!(samples::<Tagged>(false), json!([]));
-        assert_eq!(samples::<(u8, Vec<Tagged>)>(false), json!([[1, []]]));
-    }
-}
+mod tests;

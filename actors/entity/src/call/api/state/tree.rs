@@ -8,13 +8,13 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
+pub(crate) enum Format {
     MessagePack,
     Json,
 }
 
 impl Format {
-    pub(super) fn of(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
         let formats = [(NAMED_PREFIX, Self::MessagePack), (JSON_PREFIX, Self::Json)];
         formats.into_iter().find(|(prefix, _)| bytes.starts_with(prefix)).map(|(_, format)| format)
     }
@@ -29,7 +29,7 @@ impl Format {
         serde_json::to_writer(&mut bytes, value).map(|()| bytes).map_err(unwritable)
     }
 
-    pub(super) fn write(self, tree: Value) -> Vec<u8> {
+    pub(crate) fn write(self, tree: Value) -> Vec<u8> {
         match self {
             Self::MessagePack => [NAMED_PREFIX, &packed(&tree)].concat(),
             Self::Json => [JSON_PREFIX, &serde_json::to_vec(&tree).unwrap_or_default()].concat(),

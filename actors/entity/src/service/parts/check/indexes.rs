@@ -2,7 +2,9 @@
 
 use super::report::Report;
 use super::{Kinds, failed};
+use crate::call::api::entity::Index;
 use crate::call::api::method::Kind;
+use crate::group::operate::indexes::StoredIndex;
 use crate::service::admin::{INDEXES, StoredIndexes};
 use crate::store::indexes::{Terms, UNINDEXED, label};
 use crate::store::rows::Address;
@@ -19,14 +21,35 @@ pub(super) async fn fetch(client: &NodeClient) -> Result<Option<StoredIndexes>, 
     Ok(stored.has_terms.then_some(stored))
 }
 
+/// The stored forms of an index with which this program goes on.
+fn usable<'a>(
+    all: &'a StoredIndexes,
+    kind: &'a Kind,
+    index: &'a Index,
+) -> impl Iterator<Item = &'a StoredIndex> {
+    let own = all.indexes.iter().filter(|it| it.entity == kind.name && it.name == index.name);
+    own.filter(|it| index.continued(&it.definitions).is_some())
+}
+
+fn built_groups(all: &StoredIndexes, kind: &Kind, index: &Index) -> usize {
+    usable(all, kind, index).map(|it| it.built_groups).sum()
+}
+
 /// Warns of the queries that would be refused during the deploy. Nobody relies on a new index yet.
-pub(super) fn check_definitions(stored: &StoredIndexes, kinds: &Kinds, report: &mut Report) {
-    for stored in &stored.indexes {
+pub(super) fn check_definitions(all: &StoredIndexes, kinds: &Kinds, report: &mut Report) {
+    for stored in &all.indexes {
         let Some(kind) = kinds.get(stored.entity.as_str()) else { continue };
         let name = &stored.name;
 
         let why = match kind.indexes.iter().find(|index| index.name == name) {
-            Some(index) if index.continued(&stored.definitions).is_some() => continue,
+            Some(index) if index.continued(&stored.definitions).is_some() => {
+                if built_groups(all, kind, index) >= all.groups {
+                    continue;
+                }
+                format!(
+                    "the cluster is still building {name}, so its terms were not compared; check again afterwards"
+                )
+            }
             Some(_) => format!(
                 "all nodes will refuse queries of {name} until the deploy has ended and the index is rebuilt, because \
                  its version, its type or the entity's conversions have changed"
@@ -51,14 +74,14 @@ pub(super) fn check_terms(
     }
 
     for index in kind.indexes {
-        let own = stored_indexes.indexes.iter().filter(|it| it.entity == kind.name && it.name == index.name);
-        let usable = own.filter(|it| index.continued(&it.definitions).is_some());
-        if usable.clone().map(|it| it.built_groups).sum::<usize>() < stored_indexes.groups {
+        if built_groups(stored_indexes, kind, index) < stored_indexes.groups {
             continue;
         }
 
         // Groups can have the index under different definitions. A key has terms under only one of them.
-        let labels = BTreeSet::from_iter(usable.map(|it| label(&it.name, it.definitions[0])));
+        let labels = BTreeSet::from_iter(
+            usable(stored_indexes, kind, index).map(|it| label(&it.name, it.definitions[0])),
+        );
         if !labels.iter().flat_map(|label| stored.with_label(label)).eq(computed.with_label(&index.label())) {
             let why = "its stored terms differ from those that this program computes, so queries would be wrong; \
                        raise the version, as in `#[index(version = 2)]`";

@@ -2,28 +2,22 @@
 //! send during the deploy, nor whether they can read what this program writes.
 
 use super::report::Report;
+use super::types::Types;
 use super::{Kinds, failed};
 use crate::call::api::method::Kind;
-use crate::call::api::samples::{Change, Sample, Sampled};
+use crate::call::api::samples::Sample;
+use crate::call::api::samples::comparison::Movable;
 use crate::service::program::{
-    MadeUpValue, PROGRAM, RunningEntity, RunningProgram, RunningType, TRIAL, TrialOrder, TrialResult,
-    TypePlace,
+    MadeUpValue, PROGRAM, RunningEntity, RunningProgram, RunningType, TypePlace, digests_of_terms,
 };
 use crate::store::view::View;
 use ringwork_server::command::client::{CliError, NodeClient};
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-/// The values of one request. With base64, they stay within the default limit of nginx.
-const TRIAL_BYTES: usize = 512 * 1024;
-/// A finding about an effect has this in place of an entity.
+/// A finding that is about no entity has one of these in its place.
 const EFFECTS: &str = "effects";
-
-struct Comparer<'a> {
-    client: &'a NodeClient,
-    empty: Rc<View>,
-    report: &'a mut Report,
-}
+const CLUSTER: &str = "cluster";
 
 pub(super) async fn compare(client: &NodeClient, kinds: &Kinds, report: &mut Report) -> Result<(), CliError> {
     let answer = match client.get(PROGRAM).await {
@@ -31,131 +25,165 @@ pub(super) async fn compare(client: &NodeClient, kinds: &Kinds, report: &mut Rep
         answer => answer?,
     };
     let running: RunningProgram = serde_json::from_value(answer).map_err(failed)?;
+    let empty = Rc::new(View::in_memory().map_err(failed)?);
     report.has_compared_programs = true;
 
-    let mut comparer = Comparer { client, empty: Rc::new(View::in_memory().map_err(failed)?), report };
-    for entity in &running.entities {
-        comparer.compare_entity(entity, kinds.get(entity.name.as_str())).await?;
+    if running.is_mixed {
+        let why = "the nodes run different versions, and only that of the asked node was compared; check at a node \
+                   of each version";
+        report.warn_of_entity(CLUSTER, "versions", why.to_owned());
     }
+
+    for entity in &running.entities {
+        match kinds.get(entity.name.as_str()) {
+            Some(kind) => compare_entity(client, &empty, entity, kind, report).await?,
+            None => {
+                let why =
+                    "only the running program has this entity, so its calls will fail during the deploy";
+                report.warn_of_entity(&entity.name, "entity", why.to_owned());
+            }
+        }
+    }
+
+    let types = Types { client, empty: &empty, kind: None, movable: Movable::default() };
     for effect in &running.effects {
-        if let Some(why) = comparer.compare_type(effect, None).await? {
-            comparer.report.warn_of_entity(EFFECTS, &effect.place.to_string(), why);
+        compare_type(&types, effect, &samples_of(effect)?, report).await?;
+    }
+    Ok(())
+}
+
+fn samples_of(running: &RunningType) -> Result<Vec<Sample>, CliError> {
+    running.samples.iter().map(MadeUpValue::decode).collect::<Result<_, _>>().map_err(failed)
+}
+
+async fn compare_entity(
+    client: &NodeClient,
+    empty: &Rc<View>,
+    entity: &RunningEntity,
+    kind: &Kind,
+    report: &mut Report,
+) -> Result<(), CliError> {
+    let mut warn = |place: &str, why: String| report.warn_of_entity(kind.name, place, why);
+    compare_calls(entity, kind, &mut warn);
+    compare_workflows(entity, kind, &mut warn);
+    if let Some(why) = describe_other_version(entity.version, kind.version, "keys") {
+        warn("version", why);
+    }
+
+    let all_samples: Vec<_> = entity.types.iter().map(samples_of).collect::<Result<_, _>>()?;
+    let mut movable = Movable::default();
+    for (running, samples) in entity.types.iter().zip(&all_samples) {
+        let is_state = running.place == TypePlace::State;
+        if is_state
+            || matches!(&running.place, TypePlace::Arguments(it) if entity.writing_methods.contains(it))
+        {
+            samples.iter().for_each(|sample| movable.add(sample, is_state));
+        }
+    }
+
+    let types = Types { client, empty, kind: Some(kind), movable };
+    for (running, samples) in entity.types.iter().zip(&all_samples) {
+        if running.place == TypePlace::State {
+            compare_indexes(entity, kind, samples, empty, report);
+
+            // The keys of another version are converted, and never go back.
+            if entity.version != kind.version {
+                continue;
+            }
+        }
+        compare_type(&types, running, samples, report).await?;
+    }
+    Ok(())
+}
+
+async fn compare_type(
+    types: &Types<'_>,
+    RunningType { place, is_complete, .. }: &RunningType,
+    samples: &[Sample],
+    report: &mut Report,
+) -> Result<(), CliError> {
+    let entity = types.kind.map_or(EFFECTS, |kind| kind.name);
+    match types.compare(place, samples).await? {
+        Some(why) => report.warn_of_entity(entity, &place.to_string(), why),
+        None if *is_complete || place.type_in(types.kind).is_none() => {}
+        None => {
+            let why = "the node could not make up all values of the type, so a change in it may go unseen. The usual \
+                       causes are an untagged enum, and a text in a format of your own";
+            report.warn_of_entity(entity, &format!("{place} (not compared)"), why.to_owned());
         }
     }
     Ok(())
 }
 
-impl Comparer<'_> {
-    async fn compare_entity(&mut self, entity: &RunningEntity, kind: Option<&Kind>) -> Result<(), CliError> {
-        let Some(kind) = kind else {
-            let why = "only the running program has this entity, so its calls will fail during the deploy";
-            self.report.warn_of_entity(&entity.name, "entity", why.to_owned());
-            return Ok(());
-        };
-
-        let offers = (kind.offers)();
-        for route in entity.routes.iter().filter(|route| !offers.contains(route)) {
-            let why = "this program lacks the route or changes who may use it, so its clients can fail";
-            self.report.warn_of_entity(kind.name, route, why.to_owned());
-        }
-
-        for running in &entity.types {
-            let problem = match describe_other_definition(&running.place, entity, kind) {
-                None => self.compare_type(running, Some(kind)).await?,
-                other => other,
-            };
-            if let Some(why) = problem {
-                self.report.warn_of_entity(kind.name, &running.place.to_string(), why);
-            }
-        }
-        Ok(())
+fn compare_calls(entity: &RunningEntity, kind: &Kind, warn: &mut dyn FnMut(&str, String)) {
+    let offers = (kind.offers)();
+    for route in entity.routes.iter().filter(|route| !offers.contains(route)) {
+        warn(
+            route,
+            "this program lacks the route or changes who may use it, so its clients can fail".to_owned(),
+        );
     }
 
-    /// Returns what would go wrong during a rollout or a rollback.
-    async fn compare_type(
-        &mut self,
-        running: &RunningType,
-        kind: Option<&Kind>,
-    ) -> Result<Option<String>, CliError> {
-        let RunningType { place, samples, is_complete } = running;
-        let Some(own) = place.type_in(kind) else { return Ok(describe_removal(place)) };
-        if !is_complete {
-            self.report
-                .uncompared
-                .push(format!("{}, {place}", kind.map_or(EFFECTS, |kind| kind.present_name)));
+    for running in &entity.types {
+        let TypePlace::Arguments(name) = &running.place else { continue };
+        let method = kind.methods.iter().find(|method| method.name == name);
+        if method.is_some_and(|method| method.writes != entity.writing_methods.contains(name)) {
+            let why = "it takes `&mut self` in only one of the programs; to be safe, such a change needs a new method";
+            warn(&format!("method {name}"), why.to_owned());
         }
-
-        let samples: Vec<_> =
-            samples.iter().map(MadeUpValue::decode).collect::<Result<_, _>>().map_err(failed)?;
-        let problem = match rewrite_all(own, place, &samples, &self.empty) {
-            Err(why) => Some(why),
-            Ok(rewritten) => self.try_at_node(kind, place, rewritten).await?,
-        };
-
-        let advice = match place {
-            TypePlace::State => "raise the entity's version",
-            TypePlace::Arguments(_) | TypePlace::Reply(_) => "add a new method instead",
-            TypePlace::Workflow(_) => "add a new workflow instead",
-            TypePlace::Effect(_) => "add a new effect instead",
-        };
-        Ok(problem.map(|why| format!("{why}; {advice}")))
-    }
-
-    async fn try_at_node(
-        &self,
-        kind: Option<&Kind>,
-        place: &TypePlace,
-        mut samples: Vec<Sample>,
-    ) -> Result<Option<String>, CliError> {
-        let largest_bytes = samples.iter().map(Sample::bytes).max().unwrap_or_default();
-        let batch_count = (TRIAL_BYTES / largest_bytes.max(1)).max(1);
-
-        while !samples.is_empty() {
-            let values = samples.drain(..batch_count.min(samples.len())).map(MadeUpValue::from).collect();
-            let order =
-                TrialOrder { entity: kind.map(|kind| kind.name.to_owned()), place: place.clone(), values };
-            let answer = self.client.post(TRIAL, Some(&serde_json::json!(order))).await?;
-
-            if let TrialResult { failure: Some(why) } = serde_json::from_value(answer).map_err(failed)? {
-                return Ok(Some(format!("the running program cannot read what this one writes: {why}")));
-            }
-        }
-        Ok(None)
     }
 }
 
-fn describe_removal(place: &TypePlace) -> Option<String> {
-    match place {
-        TypePlace::Arguments(name) => Some(format!(
-            "this program lacks the method {name}, so it fails if old nodes or clients still call it; after a \
-             rename, add `#[formerly({name:?})]`"
-        )),
-        TypePlace::Workflow(name) => Some(format!(
-            "this program lacks the workflow {name}, so the runs that old nodes start will be stuck"
-        )),
-        TypePlace::Effect(name) => {
-            Some(format!("this program lacks the effect {name}, so those that old nodes start will not run"))
+fn has_other_source(entity: &RunningEntity, kind: &Kind, name: &str) -> bool {
+    kind.sources.iter().any(|(own, digest)| *own == name && entity.sources.get(name) != Some(digest))
+}
+
+/// The types of a workflow's results show only when it runs, and there may be no open run to replay.
+fn compare_workflows(entity: &RunningEntity, kind: &Kind, warn: &mut dyn FnMut(&str, String)) {
+    for workflow in kind.workflows {
+        let name = workflow.name;
+        let Some(running) = entity.workflow_versions.get(name) else { continue };
+
+        if let Some(why) = describe_other_version(*running, workflow.version, "runs") {
+            warn(&format!("version of workflow {name}"), why);
+        } else if has_other_source(entity, kind, name) {
+            let why = "it has changed without a new version. That is safe only if its awaits keep their names and the \
+                       types of their results; otherwise the runs that begin before the deploy ends can be stuck";
+            warn(&format!("code of workflow {name}"), why.to_owned());
         }
-        TypePlace::State | TypePlace::Reply(_) => None,
     }
 }
 
-fn describe_other_definition(place: &TypePlace, entity: &RunningEntity, kind: &Kind) -> Option<String> {
-    let (running, own, what) = match place {
-        TypePlace::State => (entity.version, kind.version, "keys"),
-        TypePlace::Workflow(name) => {
-            let own = kind.workflows.iter().find(|workflow| workflow.name == name)?;
-            (*entity.workflow_versions.get(name)?, own.version, "runs")
-        }
-        TypePlace::Arguments(name) => {
-            let writes = kind.methods.iter().find(|method| method.name == name)?.writes;
-            let why =
-                format!("{name} takes `&mut self` in only one of the programs; add a new method instead");
-            return (writes != entity.writing_methods.contains(name)).then_some(why);
-        }
-        TypePlace::Reply(_) | TypePlace::Effect(_) => return None,
-    };
+/// Finds a changed index for which no stored key has other terms yet.
+fn compare_indexes(
+    entity: &RunningEntity,
+    kind: &Kind,
+    states: &[Sample],
+    empty: &Rc<View>,
+    report: &mut Report,
+) {
+    // The samples of another version would need their conversion, which rebuilds the indexes anyway.
+    let states = if entity.version == kind.version { states } else { &[] };
 
+    for (index, terms) in kind.indexes.iter().zip(digests_of_terms(kind, states, empty)) {
+        let running = entity.indexes.iter().find(|running| running.name == index.name);
+        let Some(running) = running.filter(|it| index.continued(&[it.definition]).is_some()) else {
+            continue;
+        };
+
+        let why = if terms.iter().zip(&running.terms).any(|(own, running)| own != running) {
+            "it gives some states other terms than in the running program, so queries would be wrong"
+        } else if has_other_source(entity, kind, index.name) {
+            "it has changed, so queries would be wrong unless each state keeps its terms"
+        } else {
+            continue;
+        };
+        let why = format!("{why}; raise the version, as in `#[index(version = 2)]`");
+        report.warn_of_entity(kind.name, &format!("code of index {}", index.name), why);
+    }
+}
+
+fn describe_other_version(running: u32, own: u32, what: &str) -> Option<String> {
     match own.cmp(&running) {
         Ordering::Equal => None,
         Ordering::Greater => Some(format!(
@@ -167,47 +195,4 @@ fn describe_other_definition(place: &TypePlace, entity: &RunningEntity, kind: &K
              one writes"
         )),
     }
-}
-
-/// Returns `None` if the change does no harm in this place.
-fn describe_change(change: Change, path: &str, place: &TypePlace) -> Option<String> {
-    let why = match (change, place) {
-        (Change::Renamed, _) => "seems to be renamed, so one program will miss its value",
-        (Change::Altered, _) => "would be written back with another type or value",
-        (Change::Moved, _) => "is a `Map` or a `Log` in only one of the programs",
-        (Change::Removed, TypePlace::Arguments(_)) => {
-            "is removed, so calls and repeats that still have it can be refused"
-        }
-        (Change::AddedInList, TypePlace::State) => {
-            "is new in the elements of a list, so an old node that changes or replaces an element can lose its \
-             value, or give it to another element"
-        }
-        (Change::Removed | Change::AddedInList, _) => return None,
-    };
-    Some(if path.is_empty() { format!("it {why}") } else { format!("the field {path:?} {why}") })
-}
-
-/// Returns the values that this program writes in another way, or what would go wrong.
-fn rewrite_all(
-    own: Sampled,
-    place: &TypePlace,
-    samples: &[Sample],
-    empty: &Rc<View>,
-) -> Result<Vec<Sample>, String> {
-    let mut different = Vec::new();
-    for sample in samples {
-        let rewritten = own
-            .rewrite(sample, empty)
-            .map_err(|why| format!("this program cannot read what the running one may write: {why}"))?;
-        if rewritten == *sample {
-            continue;
-        }
-
-        let changes = sample.changes_to(&rewritten);
-        if let Some(why) = changes.iter().find_map(|(change, path)| describe_change(*change, path, place)) {
-            return Err(why);
-        }
-        different.push(rewritten);
-    }
-    Ok(different)
 }

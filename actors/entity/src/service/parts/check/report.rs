@@ -29,6 +29,8 @@ struct Finding {
     detail: String,
     /// How often it was found.
     count: u64,
+    /// Whether `--accept` names it.
+    accepted: bool,
 }
 
 #[derive(Serialize)]
@@ -43,21 +45,26 @@ pub(super) struct Report {
     pub(super) checked: Checked,
     pub(super) has_compared_indexes: bool,
     pub(super) has_compared_programs: bool,
-    /// The entities and places for whose types the running program could not make up all values.
-    pub(super) uncompared: Vec<String>,
     /// By the stored names of the entities.
     versions: BTreeMap<&'static str, Versions>,
     errors: Vec<Finding>,
     error_count: u64,
     errors_max: usize,
     requires_converted: bool,
-    /// By the entity and the detail, and by the place if the warning has no key.
+    /// By the entity and the detail, and by the place if the warning has no key or is accepted.
     warnings: BTreeMap<(String, String, String), Finding>,
     warning_count: u64,
+    /// The values of `--accept`, each with the number of its warnings.
+    acceptances: BTreeMap<String, u64>,
 }
 
 impl Report {
-    pub(super) fn new(kinds: &Kinds, errors_max: usize, requires_converted: bool) -> Self {
+    pub(super) fn new(
+        kinds: &Kinds,
+        errors_max: usize,
+        requires_converted: bool,
+        accepted: Vec<String>,
+    ) -> Self {
         let versions = kinds.values().map(|kind| {
             (kind.name, Versions { entity: kind.present_name, version: kind.version, outdated_keys: 0 })
         });
@@ -65,7 +72,6 @@ impl Report {
             checked: Checked::default(),
             has_compared_indexes: false,
             has_compared_programs: false,
-            uncompared: Vec::new(),
             versions: versions.collect(),
             errors: Vec::new(),
             error_count: 0,
@@ -73,12 +79,20 @@ impl Report {
             requires_converted,
             warnings: BTreeMap::new(),
             warning_count: 0,
+            acceptances: accepted.iter().map(|name| (name.trim().to_owned(), 0)).collect(),
         }
     }
 
     fn finding(&self, (entity, key): (&str, &str), place: &str, detail: String) -> Finding {
         let entity = self.versions.get(entity).map_or(entity, |known| known.entity);
-        Finding { entity: entity.to_owned(), key: key.to_owned(), place: place.to_owned(), detail, count: 1 }
+        Finding {
+            entity: entity.to_owned(),
+            key: key.to_owned(),
+            place: place.to_owned(),
+            detail,
+            count: 1,
+            accepted: false,
+        }
     }
 
     /// Something would fail after the deploy.
@@ -100,13 +114,21 @@ impl Report {
 
     fn add_warning(&mut self, (entity, key): (&str, &str), place: &str, detail: String) {
         self.warning_count += 1;
-        let name = (entity.to_owned(), detail, if key.is_empty() { place.to_owned() } else { String::new() });
+        let mut finding = self.finding((entity, key), place, detail);
+        let acceptance = self.acceptances.get_mut(&format!("{}, {place}", finding.entity));
+        finding.accepted = acceptance.map(|count| *count += 1).is_some();
+
+        let own_place = if key.is_empty() || finding.accepted { place } else { "" };
+        let name = (entity.to_owned(), finding.detail.clone(), own_place.to_owned());
         if let Some(known) = self.warnings.get_mut(&name) {
             known.count += 1;
         } else if self.warnings.len() < WARNINGS_MAX {
-            let finding = self.finding((entity, key), place, name.1.clone());
             self.warnings.insert(name, finding);
         }
+    }
+
+    fn unused_acceptances(&self) -> impl Iterator<Item = &String> {
+        self.acceptances.iter().filter(|(_, count)| **count == 0).map(|(name, _)| name)
     }
 
     pub(super) fn warn_of_ignored(&mut self, address: &Address, place: &str, fields: Vec<String>) {
@@ -136,7 +158,8 @@ impl Report {
         is_json: bool,
         output: &mut dyn Write,
     ) -> Result<(), CliError> {
-        let is_safe = self.error_count == 0 && !(is_strict && self.warning_count > 0);
+        let open_count = self.warning_count - self.acceptances.values().sum::<u64>();
+        let is_safe = self.error_count == 0 && !(is_strict && open_count > 0);
         let written =
             if is_json { self.write_json(is_safe, output) } else { self.write_lines(is_safe, output) };
 
@@ -145,8 +168,8 @@ impl Report {
             return written;
         }
         Err(CliError::Failed(format!(
-            "not safe to deploy (errors: {}, warnings: {})",
-            self.error_count, self.warning_count
+            "not safe to deploy (errors: {}, warnings: {open_count})",
+            self.error_count
         )))
     }
 
@@ -156,11 +179,11 @@ impl Report {
             "checked": self.checked,
             "indexes_compared": self.has_compared_indexes,
             "programs_compared": self.has_compared_programs,
-            "uncompared_types": self.uncompared,
             "entities": Vec::from_iter(self.versions.values()),
             "error_count": self.error_count,
             "errors": self.errors,
             "warning_count": self.warning_count,
+            "unused_acceptances": Vec::from_iter(self.unused_acceptances()),
             "warnings": Vec::from_iter(self.warnings.values()),
         });
         write_line(output, &json_line(&report))
@@ -168,8 +191,9 @@ impl Report {
 
     fn write_lines(&self, is_safe: bool, output: &mut dyn Write) -> Result<(), CliError> {
         let errors = self.errors.iter().map(|finding| ("error", finding));
-        let warnings = self.warnings.values().map(|finding| ("warning", finding));
-        for (severity, Finding { entity, key, place, detail, count }) in errors.chain(warnings) {
+        let warnings =
+            self.warnings.values().map(|it| (if it.accepted { "accepted" } else { "warning" }, it));
+        for (severity, Finding { entity, key, place, detail, count, .. }) in errors.chain(warnings) {
             let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
             let key = if key.is_empty() { String::new() } else { format!(" {key:?}") };
             write_line(
@@ -198,8 +222,8 @@ impl Report {
                 write_line(output, &format!("the {what} were not compared: {why}"))?;
             }
         }
-        for place in &self.uncompared {
-            write_line(output, &printable(&format!("not fully compared with the running program: {place}")))?;
+        for unused in self.unused_acceptances() {
+            write_line(output, &printable(&format!("no warning matches --accept {unused:?}")))?;
         }
 
         let Checked { keys, elements, jobs, runs, replies } = self.checked;
