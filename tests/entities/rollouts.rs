@@ -284,7 +284,7 @@ fn an_operator_sees_timers_and_retires_them_with_messages_and_keys() {
         post(
             &node,
             &format!("/dunnings/{key}/begin"),
-            json!({ "days": 1, "letters": if key < 2 { 70 } else { 0 } }),
+            json!({ "days": 2, "letters": if key < 2 { 70 } else { 0 } }),
         );
     }
     let text = run(&node, "entities show dunnings 7").unwrap();
