@@ -61,6 +61,9 @@ fn searches_are_answered_as_by_solr() {
         ("q=red hat (&defType=edismax&qf=name_t kind_s&sow=true&mm=2", "3"),
         ("q=nonsense 2&defType=edismax&qf=name_t n_i&q.op=AND", ""),
         ("q=n_i:abc name_t:/[/ blue&defType=edismax&qf=name_t", "2"),
+        ("q=red AND hat&defType=dismax&qf=name_t&mm=1", "3"),
+        ("q=red NOT hat&defType=dismax&qf=name_t&mm=1", "1"),
+        ("q=coat AND&defType=dismax&qf=name_t&mm=1", "1"),
         ("q=hat&defType=dismax&qf=name_t&bq=n_i:10", "23"),
         ("q={!bool must=$a must_not=kind_s:coat}&a=name_t:red", "3"),
         ("q={!parent which=kind_s:*}part_s:brim", "3"),
@@ -441,5 +444,118 @@ fn solr_routes_speak_http2() {
         };
         assert!(body("/solr/shop/select?q=id:1").contains("red coat"));
         assert!(body("/chat/users").contains("use HTTP/1.1"));
+    });
+}
+
+#[test]
+fn several_values_sort_by_the_one_that_comes_first() {
+    with_shop(|node| {
+        let documents = json!([
+            { "id": "a", "n_is": [5, 1], "n_ds": [5, -1.5], "n_ss": ["y", "b"] },
+            { "id": "b", "n_is": [3], "n_ds": [3], "n_ss": ["m"] },
+            { "id": "c", "n_is": [2, 9], "n_ds": [2, 9], "n_ss": ["c", "z"] },
+        ]);
+        assert_eq!(update(node, documents), 200);
+
+        for field in ["n_is", "n_ds", "n_ss"] {
+            let sorted = |order| select(node, &format!("q=n_is:*&sort={field} {order}"));
+            assert_eq!([sorted("asc"), sorted("desc")], ["acb", "cab"], "{field}");
+        }
+    });
+}
+
+fn schema_with(key: &str, inner: &str) -> String {
+    format!(
+        r#"<schema><uniqueKey>{key}</uniqueKey><fieldType name="s" class="solr.StrField"/>
+           <field name="id" type="s"/><dynamicField name="*" type="s" multiValued="true"/>{inner}</schema>"#
+    )
+}
+
+#[test]
+fn a_changed_definition_loses_nothing_that_is_stored() {
+    with_shop(|node| {
+        let status = |method, path, body: &str| node.ask(method, path, body).status;
+        let single = json!({ "add-field": { "name": "tags_ss", "type": "string" } });
+        assert_eq!(status("POST", "/solr/shop/schema", &single.to_string()), 200);
+        assert_eq!(
+            node.ask("GET", "/solr/shop/get?id=1", "").json()["doc"]["tags_ss"],
+            json!(["x", "y", "x"])
+        );
+
+        assert_eq!(status("PUT", "/search/index/shop", "{}"), 204);
+        assert_eq!(status("PUT", "/search/index/shop", r#"{"schema": "_yz_default"}"#), 409);
+        assert_eq!(node.ask("GET", "/search/index/shop", "").json()["schema"], "shop.managed");
+
+        let other_key = schema_with("sku", r#"<field name="sku" type="s"/><field name="tags_ss" type="s"/>"#);
+        assert_eq!(status("PUT", "/search/schema/shop.managed", &other_key), 409);
+        assert_eq!(update(node, json!({ "delete": { "query": "*:*" } })), 200);
+        wait_until("an empty index takes another key", || {
+            status("PUT", "/search/schema/shop.managed", &other_key) == 204
+        });
+    });
+}
+
+#[test]
+fn an_object_with_a_value_that_its_field_does_not_take_is_marked() {
+    with_shop(|node| {
+        assert_eq!(node.ask("PUT", "/buckets/b/props", r#"{"props": {"search_index": "shop"}}"#).status, 204);
+        for (key, age) in [("whole", "41"), ("fraction", "41.5")] {
+            node.ask("PUT", &format!("/buckets/b/keys/{key}"), &format!(r#"{{"age_i": {age}}}"#));
+        }
+
+        let found = |query: &str| select(node, &format!("q={query}&fl=_yz_rk&pick=/response/docs"));
+        wait_until("both are indexed", || found("_yz_rb:b").as_array().is_some_and(|all| all.len() == 2));
+        assert_eq!(found("_yz_err:1"), json!([{ "_yz_rk": "fraction" }]));
+    });
+}
+
+#[test]
+fn the_commands_take_files_as_they_are_meant_or_say_what_they_leave_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        std::fs::write(directory.path().join(name), text).unwrap();
+        directory.path().join(name).display().to_string()
+    };
+    std::fs::create_dir(directory.path().join("lang")).unwrap();
+    let english = r#"<field name="title" type="en"/><fieldType name="en" class="solr.TextField"><analyzer>
+        <tokenizer name="standard"/><filter name="stop" words="lang/stopwords_en.txt"/></analyzer></fieldType>"#;
+    let schema = write("schema.xml", &schema_with("id", english));
+
+    with_shop(|node| {
+        let said = |words: &[&str]| {
+            let output = node.run(&[&["search"], words].concat());
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+
+        write("lang/stopwords_en.txt", &"word\n".repeat(20_000));
+        assert!(said(&["schema", "put", "own", &schema]).contains("lang/stopwords_en.txt"));
+        write("lang/stopwords_en.txt", "acme\n");
+        assert_eq!(said(&["schema", "put", "own", &schema]), "");
+
+        said(&["index", "create", "log", "--schema", "own"]);
+        let documents =
+            r#"[{"commit": "9f", "id": "1", "title": "it"}, {"add": 1, "id": "2", "title": "acme"}]"#;
+        said(&["add", "log", &write("log.json", documents)]);
+        assert!(said(&["query", "log", "*:*"]).ends_with("2 of 2 documents\n"));
+        assert!(
+            said(&["query", "log", "title:it title:acme", "--fields", "id"])
+                .starts_with("{\"id\":\"1\"}\n1 of 1")
+        );
+    });
+}
+
+#[test]
+fn guessed_fields_beyond_the_room_of_a_schema_are_refused_as_such() {
+    with_shop(|node| {
+        let guessing = r#"<schema autoCreateFields="true"><fieldType name="s" class="solr.StrField"/>
+            <fieldType name="plongs" class="solr.LongPointField"/><field name="id" type="s"/></schema>"#;
+        assert_eq!(node.ask("PUT", "/search/schema/guessing", guessing).status, 204);
+        assert_eq!(node.ask("PUT", "/search/index/wide", r#"{"schema": "guessing"}"#).status, 204);
+
+        let fields = (0..100).map(|number| (format!("{number}{}", "x".repeat(1000)), json!(1)));
+        let document = Value::from_iter(fields.chain([("id".to_owned(), json!("1"))]));
+        let answer = node.ask("POST", "/solr/wide/update", &json!([document]).to_string());
+        assert!(answer.status == 400 && answer.body.contains("guessed fields"), "{answer:?}");
     });
 }

@@ -2,7 +2,7 @@
 //! for every criterion, as a number whose order is that of the criterion, so that comparing two results is quick. Only
 //! the best results are turned into values that other parts and other nodes understand.
 
-use crate::columns::{BLOCK, Columns, PartColumns, Values, digits_of, first_values};
+use crate::columns::{BLOCK, Columns, PartColumns, Values, digits_of, sorted_value, sorted_values};
 use crate::counts::{Counter, too_many_values};
 use crate::deadline::{Deadline, LOOK_EVERY};
 use crate::slots::Slot;
@@ -89,12 +89,12 @@ impl Keys {
         match self {
             Self::Score => scores.map(|score| key(of_score(score), descending)),
             Self::Of(Values::Long(column)) => {
-                first_values(column, docs).map(|value| of(value.map(i64_to_u64)))
+                sorted_values(column, docs, descending).map(|value| of(value.map(i64_to_u64)))
             }
             Self::Of(Values::Double(column)) => {
-                first_values(column, docs).map(|value| of(value.map(f64_to_u64)))
+                sorted_values(column, docs, descending).map(|value| of(value.map(f64_to_u64)))
             }
-            Self::Of(Values::Word(column)) => first_values(column.ords(), docs).map(of),
+            Self::Of(Values::Word(column)) => sorted_values(column.ords(), docs, descending).map(of),
             _ => std::array::from_fn(|at| docs.get(at).map_or(MISSING, |doc| self.of(*doc, 0.0, descending))),
         }
     }
@@ -102,22 +102,22 @@ impl Keys {
     fn of(&self, doc: DocId, score: Score, descending: bool) -> u128 {
         let value = match self {
             Self::Score => Some(of_score(score)),
-            Self::Of(Values::Long(column)) => column.first(doc).map(i64_to_u64),
-            Self::Of(Values::Double(column)) => column.first(doc).map(f64_to_u64),
-            Self::Of(Values::Word(column)) => column.ords().first(doc),
+            Self::Of(Values::Long(column)) => sorted_value(column, doc, descending).map(i64_to_u64),
+            Self::Of(Values::Double(column)) => sorted_value(column, doc, descending).map(f64_to_u64),
+            Self::Of(Values::Word(column)) => sorted_value(column.ords(), doc, descending),
             Self::Of(Values::None) => None,
             Self::Number(numbers) => Some(i64_to_u64(numbers.get_val(doc))),
         };
         value.map_or(MISSING, |value| key(value, descending))
     }
 
-    fn value(&self, doc: DocId, score: Score) -> SortValue {
+    fn value(&self, doc: DocId, score: Score, descending: bool) -> SortValue {
         let value = match self {
             Self::Score => Some(SortValue::Double(f64::from(score))),
-            Self::Of(Values::Long(column)) => column.first(doc).map(SortValue::Long),
-            Self::Of(Values::Double(column)) => column.first(doc).map(SortValue::Double),
+            Self::Of(Values::Long(column)) => sorted_value(column, doc, descending).map(SortValue::Long),
+            Self::Of(Values::Double(column)) => sorted_value(column, doc, descending).map(SortValue::Double),
             Self::Of(Values::Word(column)) => {
-                column.ords().first(doc).map(|ord| SortValue::Word(word(column, ord)))
+                sorted_value(column.ords(), doc, descending).map(|ord| SortValue::Word(word(column, ord)))
             }
             Self::Of(Values::None) => None,
             Self::Number(numbers) => Some(SortValue::Long(numbers.get_val(doc))),
@@ -556,7 +556,7 @@ impl SegmentCollector for PartBest {
         let failure = too_many.then(too_many_values);
         let keys = &self.keys;
         let result = |Entry { doc, score, .. }| Ranked {
-            order: keys.iter().map(|(keys, _)| keys.value(doc, score)).collect(),
+            order: keys.iter().map(|(keys, descending)| keys.value(doc, score, *descending)).collect(),
             score,
             at: DocAddress::new(self.part, doc),
         };

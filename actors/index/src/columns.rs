@@ -110,7 +110,32 @@ impl Columns {
 /// How many documents a block has at most.
 pub(crate) const BLOCK: usize = tantivy::COLLECT_BLOCK_BUFFER_LEN;
 
-/// The first value of each document of a block. Reading them together saves a dynamic call for each.
+/// The value by which a document is sorted. Of several, it is the one that comes first in that order, as in Solr.
+pub(crate) fn sorted_value<T: MonotonicallyMappableToU64>(
+    column: &Column<T>,
+    doc: DocId,
+    descending: bool,
+) -> Option<T> {
+    match (column.get_cardinality().is_multivalue(), descending) {
+        (false, _) => column.first(doc),
+        (true, false) => column.values_for_doc(doc).min_by_key(|value| value.to_u64()),
+        (true, true) => column.values_for_doc(doc).max_by_key(|value| value.to_u64()),
+    }
+}
+
+/// The same for each document of a block. Reading them together saves a dynamic call for each.
+pub(crate) fn sorted_values<T: MonotonicallyMappableToU64>(
+    column: &Column<T>,
+    docs: &[DocId],
+    descending: bool,
+) -> [Option<T>; BLOCK] {
+    if column.get_cardinality().is_multivalue() {
+        return std::array::from_fn(|at| sorted_value(column, *docs.get(at)?, descending));
+    }
+    first_values(column, docs)
+}
+
+/// The first value of each document of a block.
 pub(crate) fn first_values<T: MonotonicallyMappableToU64>(
     column: &Column<T>,
     docs: &[DocId],

@@ -13,6 +13,8 @@ use tantivy::schema::OwnedValue;
 use tantivy::tokenizer::{PreTokenizedString, Token, TokenStream};
 use tantivy::{TantivyDocument, f64_to_u64, i64_to_u64};
 
+const ERROR_MARK: &str = "_yz_err";
+
 /// A document while its values are added.
 struct Layout<'a> {
     slots: &'a mut Arc<Slots>,
@@ -29,7 +31,14 @@ struct Layout<'a> {
 pub(crate) fn document(schema: &Schema, slots: &mut Arc<Slots>, fields: &Fields) -> TantivyDocument {
     let (document, seen, values, columns) = Default::default();
     let mut layout = Layout { slots, document, seen, values, columns };
-    searched_fields(schema, fields, &mut |name, field, value| layout.add(name, field, value));
+    let left_out = searched_fields(schema, fields, &mut |name, field, value| layout.add(name, field, value));
+
+    // An object of kv is not checked when it is written, so it gets Riak's mark for what cannot be searched.
+    let is_unmarked = left_out > 0 && fields.contains_key("_yz_id") && !fields.contains_key(ERROR_MARK);
+    if is_unmarked {
+        let mark = Fields::from_iter([(ERROR_MARK.to_owned(), "1".into())]);
+        searched_fields(schema, &mark, &mut |name, field, value| layout.add(name, field, value));
+    }
 
     let Layout { slots, mut document, columns, .. } = layout;
     if !columns.is_empty() {

@@ -316,12 +316,6 @@ impl<'a> Run<'a> {
 
     fn sorted(&self, by: &SortBy) -> Result<Option<Slot>, SearchFailure> {
         let Some(name) = &by.field else { return Ok(None) };
-        if self.compiler.named(name)?.field.definition.has_many {
-            let name = shown(name);
-            return wrong(format!(
-                "{name} cannot be sorted by: it has many values; copy one to a field of its own"
-            ));
-        }
         Ok(Some(self.column(name, "sorted by")?.0))
     }
 

@@ -4,7 +4,7 @@
 use super::SearchNode;
 use super::schema_text::{UPLOAD_BYTES_MAX, compacted};
 use super::solr::directory_problem;
-use super::sources::MESSAGES_INDEX;
+use super::sources::{AddedDocuments, MESSAGES_INDEX, Source};
 use crate::SearchFuture;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -12,6 +12,7 @@ use input::Query;
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::context::metadata::{catch_up, change};
 use ringwork_core::cluster::metadata::{At, Metadata};
+use ringwork_core::module::vnode::Vnode;
 use ringwork_core::replication::directory::Directory;
 use ringwork_http::front::access::Caller;
 use ringwork_http::front::changes::{answer, optional};
@@ -21,6 +22,7 @@ use ringwork_kv::directory::search_indexes;
 use ringwork_platform::locks::locked;
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::items::key;
+use ringwork_search::request::IndexStatus;
 use ringwork_search::schema::{DEFAULT_NAME, Kind, Schema, SchemaError};
 use ringwork_server::modules::Needed;
 use serde::Deserialize;
@@ -126,6 +128,68 @@ pub(super) fn check_chat(metadata: &Metadata) -> Result<(), DirectoryError> {
     }
 }
 
+fn stored_schema(metadata: &Metadata, name: &str) -> Option<Schema> {
+    Schema::from_xml(&directory::schema_text(metadata, name).ok()?).ok()
+}
+
+/// Refuses to replace the schema that the Schema API has made for an index by one that lacks its fields.
+fn check_added_fields(metadata: &Metadata, index: &str, present: &str, wanted: &str) -> Result<(), Problem> {
+    let own = stored_schema(metadata, present).filter(|_| present == managed_name(index));
+    let Some((own, wanted)) = own.zip(Schema::from_xml(wanted).ok()) else { return Ok(()) };
+
+    let Some((field, _)) = own.fields().find(|(name, _)| !wanted.names(name)) else { return Ok(()) };
+    let why = format!(
+        "the index exists, and that schema lacks its field {field:?}. To drop the field, store that schema under the \
+         name {present}"
+    );
+    Err(Problem::conflict("index-in-use", why))
+}
+
+/// The name of the schema that an index gets for itself when its fields are changed.
+pub(super) fn managed_name(index: &str) -> String {
+    format!("{index}.managed")
+}
+
+impl SearchNode {
+    /// Added documents are stored under their ids. With another key, they could be neither replaced nor deleted.
+    async fn check_unique_key(
+        &self,
+        metadata: &Metadata,
+        indexes: &[String],
+        present: &str,
+        wanted: &str,
+    ) -> Result<(), Problem> {
+        let schemas = stored_schema(metadata, present).zip(Schema::from_xml(wanted).ok());
+        let Some((present, _)) = schemas.filter(|(one, other)| one.unique_key != other.unique_key) else {
+            return Ok(());
+        };
+        if indexes.is_empty() {
+            return Ok(());
+        }
+
+        for (node, status) in self.cluster.status(self.app.request_timeout).await {
+            let status = status.map_err(|why| {
+                let node = self.core().name_of(node);
+                Problem::uncovered(format!(
+                    "another uniqueKey needs an empty index, and {node} cannot tell: {why}"
+                ))
+            })?;
+            let is_added = |of: &&IndexStatus| of.source == <AddedDocuments as Source>::Vnode::SERVICE;
+            let mut added = status.iter().filter(is_added).filter(|of| indexes.contains(&of.index));
+
+            if let Some(filled) = added.find(|of| of.documents > 0) {
+                let why = format!(
+                    "the documents of the index {} are identified by {:?}. For another uniqueKey, delete them first, \
+                     or load them into a new index",
+                    filled.index, present.unique_key
+                );
+                return Err(Problem::conflict("index-in-use", why));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// What these routes share with Riak's protocol buffers. The caller checks the permission on the name.
 impl SearchNode {
     /// The indexes, or the one with this name, each with its schema.
@@ -153,9 +217,24 @@ impl SearchNode {
                 return Err(Problem::bad_request("bad-index", why));
             }
 
-            let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.to_owned());
+            catch_up(self.core()).await;
+            let metadata = self.core().metadata.current();
+            let present = directory::index(&metadata, name).ok().map(|entry| entry.schema);
+            if let Some((present, wanted)) =
+                present.as_ref().zip(schema.as_ref()).filter(|(one, other)| one != other)
+            {
+                let text =
+                    directory::schema_text(&metadata, wanted).map_err(|error| directory_problem(&error))?;
+                check_added_fields(&metadata, name, present, &text)?;
+                self.check_unique_key(&metadata, &[name.to_owned()], present, &text).await?;
+            }
+
+            let of = name.to_owned();
             changed(self, move |metadata, at| {
-                directory::create_index(metadata, &of, &schema, at).and_then(|_| check_chat(metadata))
+                // Applications create their indexes at each start, which must not take a schema away.
+                let schema = schema.or_else(|| Some(directory::index(metadata, &of).ok()?.schema));
+                directory::create_index(metadata, &of, schema.as_deref().unwrap_or(DEFAULT_NAME), at)?;
+                check_chat(metadata)
             })
             .await?;
             let within = Duration::from_millis(timeout_ms.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
@@ -207,9 +286,13 @@ impl SearchNode {
 
             // Indexes can share a schema, and a grant on one of them must not change the others.
             catch_up(self.core()).await;
-            for (index, _) in self.indexes(None).into_iter().filter(|(_, schema)| *schema == name) {
+            let users = self.indexes(None).into_iter().filter(|(_, schema)| *schema == name);
+            let users = Vec::from_iter(users.map(|(index, _)| index));
+            for index in &users {
                 caller.require(|| Needed::new("search.admin", &[&percent::encode(index.as_bytes())]))?;
             }
+
+            self.check_unique_key(&self.core().metadata.current(), &users, &name, &text).await?;
             changed(self, move |metadata, at| {
                 directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
             })
@@ -295,7 +378,7 @@ async fn status(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResp
     all.sort_by(|one, other| one.0.cmp(&other.0));
     let nodes = all.into_iter().map(|(name, status)| match status {
         Ok(indexes) => {
-            let index = |of: ringwork_search::request::IndexStatus| {
+            let index = |of: IndexStatus| {
                 json!({
                     "name": of.index, "of": of.source, "documents": of.documents, "bytes": of.bytes,
                     "partitions": of.partitions, "partitions_ready": of.partitions_ready,

@@ -314,14 +314,22 @@ async fn schemas(command: SchemaCommand, output: &mut dyn Write) -> Result<(), C
                 let is_within = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
                 read(&file.parent().filter(|_| is_within && name != source::STANDARD_INPUT)?.join(name)).ok()
             };
-            let text = with_files(&read(&file)?, beside);
+            let (text, left_out) = with_files(&read(&file)?, beside);
 
             let (client, path) = (node.client()?, path(&name) + "?report=true");
             let headers = [("content-type", "application/xml")];
-            let report = checked(
+            let mut report = checked(
                 &client,
                 client.request_with(Method::PUT, &path, &headers, Some(text.into())).await?,
             )?;
+
+            if let Some(notes) = report["notes"].as_array_mut().filter(|_| !left_out.is_empty()) {
+                notes.push(Value::from(format!(
+                    "the schema has no room for these lists, so built-in ones are used where they exist. If you have \
+                     edited one, move it out of lang/: {}",
+                    left_out.join(", ")
+                )));
+            }
             if node.json {
                 return write_line(output, &json_line(&report));
             }

@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 /// The size of a schema with its comments.
 pub(super) const UPLOAD_BYTES_MAX: usize = 1024 * 1024;
 
+/// The rest is for the fields that are added later.
+const WITH_LANGUAGES_BYTES_MAX: usize = SCHEMA_BYTES_MAX * 3 / 4;
+
 /// A schema without comments and indentation, if it is too large with them.
 pub(super) fn compacted(text: String) -> String {
     let xml = text.trim_start_matches('\u{feff}').trim_start();
@@ -27,19 +30,31 @@ pub(super) fn compacted(text: String) -> String {
     short.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// Adds the lists of words that a schema names as `<file>` elements. Those of languages are known without that.
-pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> String {
+/// Adds the lists of words that a schema names as `<file>` elements. Returns the names of those that are left out.
+///
+/// Solr's examples name the lists of forty languages, which no schema has room for. Built-in ones stand in for them.
+pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> (String, Vec<String>) {
+    let (whole, taken) = with_some_files(text, &read);
+    if compacted(whole.clone()).len() <= WITH_LANGUAGES_BYTES_MAX {
+        return (whole, Vec::new());
+    }
+
+    let is_of_language = |name: &str| name.starts_with("lang/");
+    let (shorter, _) = with_some_files(text, &|name| read(name).filter(|_| !is_of_language(name)));
+    (shorter, taken.into_iter().filter(|name| is_of_language(name)).collect())
+}
+
+/// Also returns the names of the lists that it has added.
+fn with_some_files(text: &str, read: &dyn Fn(&str) -> Option<String>) -> (String, Vec<String>) {
     let xml = text.trim_start_matches('\u{feff}').trim_start();
-    let Ok(document) = Document::parse(xml) else { return text.to_owned() };
+    let Ok(document) = Document::parse(xml) else { return (text.to_owned(), Vec::new()) };
     let named = |tag: &'static str| document.descendants().filter(move |node| node.has_tag_name(tag));
 
     let lists = named("filter")
         .flat_map(|node| ["words", "synonyms", "protected", "articles"].map(|name| node.attribute(name)));
     let mut names: BTreeSet<&str> =
         lists.flatten().flat_map(|names| names.split(',')).map(str::trim).collect();
-    names.retain(|name| {
-        !name.starts_with("lang/") && !named("file").any(|file| file.attribute("name") == Some(name))
-    });
+    names.retain(|name| !named("file").any(|file| file.attribute("name") == Some(name)));
     let file = |name: &str| {
         let content = read(name)?;
         let lines: Vec<&str> =
@@ -47,10 +62,11 @@ pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> S
         Some(format!("<file name=\"{}\">{}</file>\n", escape(name), escape(lines.join("\n").trim())))
     };
 
-    let files: String = names.into_iter().filter_map(file).collect();
+    let (names, files): (Vec<_>, String) =
+        names.into_iter().filter_map(|name| Some((name.to_owned(), file(name)?))).unzip();
     match xml[..document.root_element().range().end].rfind("</").filter(|_| !files.is_empty()) {
-        Some(end) => [&xml[..end], &files, &xml[end..]].concat(),
-        None => text.to_owned(),
+        Some(end) => ([&xml[..end], &files, &xml[end..]].concat(), names),
+        None => (text.to_owned(), Vec::new()),
     }
 }
 

@@ -12,6 +12,7 @@ pub(super) use objects::Objects;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::vnode::Vnode;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An index that a source has items for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +51,7 @@ pub(super) trait Source: Send + 'static {
     /// The entry for the item with this key, or `None` if it belongs to no index. `item` is `None` if it was removed.
     fn entry(
         &mut self,
-        metadata: &Metadata,
+        metadata: &Arc<Metadata>,
         key: &[u8],
         item: Option<<Self::Vnode as Vnode>::Item>,
         now_ms: u64,

@@ -67,7 +67,7 @@ impl Compiler<'_> {
             true => {
                 typed.extended(scope.needs_all, lower_case_operators, &|query| self.is_empty(query, scope))
             }
-            false => typed.simple(scope.needs_all),
+            false => typed.with_operators(scope.needs_all),
         };
         let query = query.or_else(|error| wrong(error.to_string()))?;
 

@@ -185,6 +185,12 @@ fn next_json(file: &mut Recorded, is_in_list: &mut bool) -> Result<Option<Part>,
             b'"' if depth > 0 => is_in_text = !is_in_text,
             _ if is_in_text => {}
             b'{' => depth += 1,
+            // Alone, an object whose first field is named `add` or `commit` would be taken for a command.
+            b'}' if depth == 1 && *is_in_list => {
+                return file
+                    .take_all()
+                    .map(|part| Some(Part { text: [b"[", &part.text[..], b"]"].concat(), ..part }));
+            }
             b'}' if depth == 1 => return file.take_all().map(Some),
             b'}' if depth > 1 => depth -= 1,
             _ if depth > 0 => {}
@@ -259,7 +265,7 @@ mod tests {
     fn files_are_cut_into_documents() {
         assert_eq!(
             parts(b"[{\"a\": \"}\\\"\"},\r\n\r\n {\"b\":\n{}}]").unwrap(),
-            ["1 {\"a\": \"}\\\"\"}", "3 {\"b\":\n{}}"]
+            ["1 [{\"a\": \"}\\\"\"}]", "3 [{\"b\":\n{}}]"]
         );
         assert_eq!(
             parts(b"\xef\xbb\xbfsep=;\r\nid;t\r\n1;\"a\nb\"\r\n\r\n2;c").unwrap(),

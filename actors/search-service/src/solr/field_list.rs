@@ -168,7 +168,8 @@ impl<'a> FieldList<'a> {
         };
         // The default schema allows many values wherever it has not been told, so it returns text as it was sent.
         let is_as_sent = field.analyzers.is_some() && self.asking.schema.is_like_default();
-        match field.definition.has_many && (json.is_array() || !is_as_sent) {
+        // A document may be older than its schema. A client that writes it back must not lose its second value.
+        match field.definition.has_many && (json.is_array() || !is_as_sent) || values_of(json).len() > 1 {
             true => Output::List(values_of(json).iter().map(one).collect()),
             false => values_of(json).first().map_or(Output::Null, one),
         }

@@ -4,7 +4,7 @@
 use super::output::{Entries, Output, entries};
 use super::request::SolrRequest;
 use super::{FORM_BYTES_MAX, bad, update};
-use crate::admin::{changed, check_chat};
+use crate::admin::{changed, check_chat, managed_name};
 use crate::schema_text::{compacted, element};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
@@ -14,6 +14,7 @@ use ringwork_search::directory::{self, DirectoryError};
 use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::Edit;
 use ringwork_search::document::values_of;
+use ringwork_search::limits::SCHEMA_BYTES_MAX;
 use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
 use ringwork_search::value::{self, shown, text_of};
 use roxmltree::{Document, Node};
@@ -126,11 +127,19 @@ async fn change(
         let is_used = |schema: &str| {
             directory::indexes(metadata).iter().any(|(index, of)| *index != name && of.schema == schema)
         };
-        let own = if schema == DEFAULT_NAME || is_used(&schema) { format!("{name}.managed") } else { schema };
+        let own = if schema == DEFAULT_NAME || is_used(&schema) { managed_name(&name) } else { schema };
         if is_used(&own) {
             return Err(DirectoryError::SchemaInUse(own));
         }
-        directory::put_schema(metadata, &own, &compacted(text), at)?;
+
+        let text = compacted(text);
+        if are_guesses && text.len() > SCHEMA_BYTES_MAX {
+            return Err(DirectoryError::Schema(SchemaError(format!(
+                "the schema has no room for further guessed fields, because it may have {SCHEMA_BYTES_MAX} bytes. \
+                 Add a dynamic field whose pattern matches their names, such as attribute_*"
+            ))));
+        }
+        directory::put_schema(metadata, &own, &text, at)?;
         directory::create_index(metadata, &name, &own, at)?;
         check_chat(metadata)
     })
@@ -209,7 +218,7 @@ impl Guesses {
             .chain(edits.iter().map(Edit::values));
         for (name, json) in fields.filter(|(name, _)| schema.field(name).is_none() && !name.starts_with('_'))
         {
-            for guess in values_of(json).iter().filter_map(text_of).map(|text| guess(&text)) {
+            for guess in values_of(json).iter().filter_map(guess_of) {
                 let known = self.0.entry(name.to_owned()).or_insert(guess);
                 *known = match ((*known).min(guess), (*known).max(guess)) {
                     (one, other) if one == other => one,
@@ -240,6 +249,18 @@ impl Guesses {
     }
 }
 
+/// A text such as `+4917012345`, `01067` or `12e5` would not come back from a field of numbers as it was written.
+fn guess_of(json: &Json) -> Option<Guess> {
+    let text = text_of(json)?;
+    let has_zero = matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
+    let is_code = json.is_string() && (text.starts_with('+') || has_zero || text.contains('e'));
+
+    Some(match guess(&text) {
+        Guess::Long | Guess::WideLong | Guess::Double if is_code => Guess::Text,
+        other => other,
+    })
+}
+
 fn guess(text: &str) -> Guess {
     let before_exponent = text.split(['e', 'E']).next().unwrap_or_default();
     let significant =
@@ -266,7 +287,7 @@ mod tests {
         <field name="id" type="s"/><uniqueKey>id</uniqueKey></schema>"#;
 
     #[test]
-    fn no_guess_rounds_a_number() {
+    fn no_guess_changes_a_value() {
         let of = |values: Json| {
             let (schema, mut guesses) = (Schema::from_xml(BARE).unwrap(), Guesses(BTreeMap::new()));
             let mut document = Nested::default();
@@ -276,6 +297,8 @@ mod tests {
         };
         assert!(of(json!([1, "0.30000000000000004"])) == Guess::Double);
         assert!(of(json!([1, "9007199254740993"])) == Guess::WideLong);
+        assert!(of(json!([1e21, "0.5", "0", "-3"])) == Guess::Double);
+        assert!(["+4917012345", "01067", "12e5"].into_iter().all(|code| of(json!(code)) == Guess::Text));
         for values in
             [json!([1.5, "9007199254740993"]), json!("+89014103211118510720"), json!("0.123456789012345678")]
         {

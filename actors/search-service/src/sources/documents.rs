@@ -8,6 +8,7 @@ use ringwork_core::module::item_module::OfItems;
 use ringwork_search::document::block;
 use ringwork_search::items::{Documents, StoredDocument, parts};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The source for documents that the search module stores.
 #[derive(Default)]
@@ -24,7 +25,7 @@ impl Source for AddedDocuments {
 
     fn entry(
         &mut self,
-        _: &Metadata,
+        _: &Arc<Metadata>,
         key: &[u8],
         item: Option<Record<StoredDocument>>,
         now_ms: u64,

@@ -8,6 +8,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_search::value::date_text;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The name of the index.
 pub(crate) const MESSAGES_INDEX: &str = "chat";
@@ -26,7 +27,7 @@ impl Source for Messages {
         index.into_iter().map(|of| (MESSAGES_INDEX.to_owned(), wanted(of))).collect()
     }
 
-    fn entry(&mut self, _: &Metadata, key: &[u8], item: Option<ChatItem>, _: u64) -> Option<Entry> {
+    fn entry(&mut self, _: &Arc<Metadata>, key: &[u8], item: Option<ChatItem>, _: u64) -> Option<Entry> {
         let mut entry = Entry { index: MESSAGES_INDEX.to_owned(), id: text_id(key), ..Entry::default() };
         let Some(item) = item else { return Some(entry) };
         entry.routing_key = item.user().as_bytes().to_vec();

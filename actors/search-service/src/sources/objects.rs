@@ -13,6 +13,7 @@ use ringwork_search::extract::extract;
 use serde_json::{Map, Value, json};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Maximum number of buckets whose properties are cached.
 const BUCKETS_MAX: usize = 10_000;
@@ -20,16 +21,21 @@ const BUCKETS_MAX: usize = 10_000;
 /// The source for kv objects.
 #[derive(Default)]
 pub(crate) struct Objects {
-    /// Cached bucket properties, with the stamp of the metadata that they were read from.
-    props: (u64, BTreeMap<(String, Vec<u8>), BucketProps>),
+    /// Cached bucket properties, with the metadata that they were read from.
+    props: (Option<Arc<Metadata>>, PropsByBucket),
 }
 
+type PropsByBucket = BTreeMap<(String, Vec<u8>), BucketProps>;
+
 impl Objects {
-    fn props(&mut self, metadata: &Metadata, name: &ObjectName) -> Option<&BucketProps> {
-        let (stamp, of) = (metadata.stamp(), (name.bucket_type().to_owned(), name.bucket()));
-        if self.props.0 != stamp || self.props.1.len() >= BUCKETS_MAX {
-            self.props = (stamp, BTreeMap::new());
+    fn props(&mut self, metadata: &Arc<Metadata>, name: &ObjectName) -> Option<&BucketProps> {
+        // The stamp of the metadata would hash all of it, for each object.
+        let is_current = self.props.0.as_ref().is_some_and(|kept| Arc::ptr_eq(kept, metadata));
+        if !is_current || self.props.1.len() >= BUCKETS_MAX {
+            self.props = (Some(metadata.clone()), BTreeMap::new());
         }
+
+        let of = (name.bucket_type().to_owned(), name.bucket());
         if !self.props.1.contains_key(&of) {
             // The quorums do not matter here.
             let props = bucket_props(metadata, &of.0, &of.1, QuorumDefaults::of(3)).ok()?;
@@ -53,7 +59,7 @@ impl Source for Objects {
         buckets.into_iter().filter_map(wanted).collect()
     }
 
-    fn entry(&mut self, metadata: &Metadata, key: &[u8], item: Option<KvItem>, _: u64) -> Option<Entry> {
+    fn entry(&mut self, metadata: &Arc<Metadata>, key: &[u8], item: Option<KvItem>, _: u64) -> Option<Entry> {
         let name = ObjectName::from_bytes(key)?;
         let props = self.props(metadata, &name)?;
         let index = props.index_of(&name.bucket())?;

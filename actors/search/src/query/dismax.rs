@@ -91,9 +91,21 @@ impl Typed {
 
     /// With signs, fields and phrases only.
     pub fn simple(&self, needs_all: bool) -> Result<Query, ParseError> {
+        self.with(&[], needs_all)
+    }
+
+    /// Also with `AND`, `OR` and `NOT`, where they stand as operators can.
+    #[doc(hidden)]
+    pub fn with_operators(&self, needs_all: bool) -> Result<Query, ParseError> {
+        self.with(&["AND", "OR", "NOT"], needs_all).or_else(|_| self.simple(needs_all))
+    }
+
+    fn with(&self, operators: &[&str], needs_all: bool) -> Result<Query, ParseError> {
         let plain = |part: &Part| {
             let field = part.field.as_ref().map_or_else(String::new, |name| format!("{}:", escaped(name)));
-            let quote = if part.is_phrase || OPERATORS.contains(&part.text.as_str()) { "\"" } else { "" };
+            let is_word =
+                OPERATORS.contains(&part.text.as_str()) && !operators.contains(&part.typed.as_str());
+            let quote = if part.is_phrase || is_word { "\"" } else { "" };
             format!("{}{field}{quote}{}{quote}", part.sign, escaped(&part.text))
         };
         parse(&self.0.iter().map(plain).collect::<Vec<_>>().join(" "), needs_all)
@@ -199,6 +211,7 @@ mod tests {
         ) {
             let typed = Typed::read(&text, |name| name == "a");
             prop_assert!(typed.extended(false, true, &|_| false).is_ok(), "{:?}", typed);
+            prop_assert!(typed.with_operators(false).is_ok(), "{:?}", typed);
         }
     }
 }

@@ -32,7 +32,7 @@ impl Source for Slow {
     }
 
     #[allow(clippy::disallowed_methods)] // stands for waiting for the processor
-    fn entry(&mut self, _: &Metadata, _: &[u8], item: Option<ChatItem>, _: u64) -> Option<Entry> {
+    fn entry(&mut self, _: &Arc<Metadata>, _: &[u8], item: Option<ChatItem>, _: u64) -> Option<Entry> {
         std::thread::sleep(std::mem::take(&mut self.delay));
         let until = thread_cpu_time() + std::mem::take(&mut self.cpu_time);
         while thread_cpu_time() < until {}
