@@ -206,7 +206,7 @@ def a_call_continues_the_span_of_the_programs_own_tracer(testbed, outside):
 
 
 def the_check_and_the_start_agree(testbed, outside):
-    for name, value, is_valid in [("TIMEOUT", "10s", True), ("CERTIFICATE", "missing.pem", False), ("ENDPOINT", f"{outside.url}\n", True)]:
+    for name, value, is_valid in [("TIMEOUT", "10s", True), ("CERTIFICATE", "missing.pem", False), ("ENDPOINT", f"{outside.url}\n", True), ("TRACES_HEADERS", "", True)]:
         variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": outside.url, **EXPORT, f"OTEL_EXPORTER_OTLP_{name}": value}
         command = [testbed.program, "config", "check"]
         result = subprocess.run(command, env=testbed.environment | variables, capture_output=True, text=True, timeout=60, check=False)
@@ -217,7 +217,7 @@ def the_check_and_the_start_agree(testbed, outside):
         node = Node(testbed, name.lower(), ["cluster.ring_size=12"])
         node.own_environment = {"LEDGER_VERSION": "parcel", **variables}
         node.start()
-        trace = str(len(name)) * 32
+        trace = f"{len(name):x}" * 32
         node.must("POST", "/parcels/a/sign", {}, header(trace))
         [request] = [span for span in outside.wait_for(trace, ["POST /parcels/{key}/sign"]) if span.parent == CLIENT_SPAN]
         require([request.attributes["url.scheme"], request.attributes["url.path"]] == ["http", "/parcels/a/sign"], f"{request}")

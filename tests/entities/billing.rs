@@ -58,7 +58,8 @@ macro_rules! release {
             }
 
             #[route]
-            fn totals(&self) -> (Cents, Cents) {
+            fn totals(&self, $(#[serde(default)] $name: $kind),*) -> (Cents, Cents) {
+                $(let _ = $name;)*
                 (self.cents, self.confirmed)
             }
 
@@ -91,6 +92,14 @@ macro_rules! release {
         /// A call of `pay`, from a handler or from the client.
         pub(crate) fn pay<T: ringwork::generated::Target>(target: <Bill as Entity>::Client<T>) -> T::Output<Cents> {
             target.pay(Line::of(1), $($extra),*)
+        }
+
+        /// In the old release it has no argument at all.
+        #[allow(dead_code)] // only the test calls it
+        pub(crate) fn totals<T: ringwork::generated::Target>(
+            target: <Bill as Entity>::Client<T>,
+        ) -> T::Output<(Cents, Cents)> {
+            target.totals($($extra),*)
         }
 
         async fn handler(bills: Entities<Bill>, path: web::Path<(String, String)>) -> Result<String, Problem> {
@@ -362,6 +371,6 @@ pub(crate) mod new {
     }
 
     fn is_late(days: u64) -> bool {
-        days > 1
+        days > 10
     }
 }

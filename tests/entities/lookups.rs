@@ -127,12 +127,18 @@ impl Customer {
         let busy = flow.try_step("busy", async |_| -> Result<(), StepError> {
             Err(StepError::new("busy").retry_after(20 * SECOND))
         });
-        let unparsed = flow.try_step("unparsed", async |_| Ok("x".parse::<u8>()?));
-        let unsent = flow.try_step("unsent", async |_| {
+        let unparsed = flow.try_step("unparsed", async |_| {
+            let is_sent = false;
+            if is_sent {
+                http_client().get("/no-host").send().await?;
+            }
+            Ok("x".parse::<u8>()?)
+        });
+        let unsent = flow.try_step("unsent", |_| async move {
             let count: u8 = "1".parse()?;
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(count)?;
             // It fails before it connects, with an error that is not `Send`.
-            http_client().get("/no-host").send().await?;
+            drop(format!("{:?}", http_client().get("/no-host").send().await?));
             Ok(())
         });
 

@@ -27,7 +27,7 @@ const FINDINGS_OF_OTHER_ENTITIES: [&str; 17] = [
     "errors: dunnings index by_level",
     "errors: dunnings timer weekly",
     "warnings: carts state or element",
-    "warnings: carts type of the state",
+    "warnings: carts type of the state, field coupon",
     "warnings: dunnings POST /dunnings/{key}/begin with dunnings.write",
     "warnings: dunnings arguments of remind",
     "warnings: dunnings code of index by_lateness",
@@ -37,7 +37,7 @@ const FINDINGS_OF_OTHER_ENTITIES: [&str; 17] = [
     "warnings: dunnings index by_age",
     "warnings: dunnings index by_week",
     "warnings: effects effect fax (not compared)",
-    "warnings: effects effect letter",
+    "warnings: effects effect letter, field to",
     "warnings: stocks arguments of add",
     "warnings: stocks method count",
     "warnings: stocks version",
@@ -131,9 +131,11 @@ fn pay_all(node: &RunningNode, kind: &str, once: &str) -> Vec<String> {
             let mut replies = Vec::new();
             for key in keys {
                 let reply = match kind {
-                    "old client" => old::pay::<RemoteKey>(old_bills.at(key)).once(once).await.map(u64::from),
-                    _ => new::pay::<RemoteKey>(new_bills.at(key)).once(once).await,
+                    "old client" => old::pay::<RemoteKey>(old_bills.at(&key)).once(once).await.map(u64::from),
+                    _ => new::pay::<RemoteKey>(new_bills.at(&key)).once(once).await,
                 };
+                let totals = new::totals::<RemoteKey>(new_bills.at(&key)).await;
+                assert!(totals.is_ok(), "{totals:?}");
                 replies.push(reply.map_or_else(|error| error.to_string(), |cents| cents.to_string()));
             }
             replies
@@ -217,6 +219,10 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
 
     for (number, release) in [(0, NEW), (1, NEW), (1, OLD), (0, OLD), (0, NEW), (1, NEW), (2, NEW)] {
         cluster.stop(number);
+        if number == 2 {
+            assert!(findings(cluster.node(0), &safe_rows).contains("warnings: cluster versions"));
+        }
+
         cluster.launches[number] = cluster.launches[number]
             .clone()
             .variable("LEDGER_VERSION", release)
@@ -284,7 +290,7 @@ fn an_operator_sees_timers_and_retires_them_with_messages_and_keys() {
         post(
             &node,
             &format!("/dunnings/{key}/begin"),
-            json!({ "days": 2, "letters": if key < 2 { 70 } else { 0 } }),
+            json!({ "days": 12, "letters": if key < 2 { 70 } else { 0 } }),
         );
     }
     let text = run(&node, "entities show dunnings 7").unwrap();
@@ -316,6 +322,16 @@ fn an_operator_sees_timers_and_retires_them_with_messages_and_keys() {
     for line in ["keys dunnings", "keys dunnings --method remind", "messages dunnings --name end"] {
         run(&node, &format!("entities retire {line} --yes")).unwrap_err();
     }
+}
+
+#[test]
+fn one_long_queue_is_retired_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start(&directory, OLD);
+    for _ in 0..25 {
+        post(&node, "/dunnings/ann/begin", json!({ "days": 0, "letters": 100 }));
+    }
+    assert_eq!(command(NEW, &node, "entities retire messages dunnings --all --yes").1["count"], 2500);
 }
 
 #[test]

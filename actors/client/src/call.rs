@@ -149,7 +149,13 @@ impl Prepared {
             // A node may have another default for an argument that it knows, so they go one by one, the newest first.
             left = deadline.saturating_duration_since(nodes::now());
             match (self.shortened)(&self.arguments) {
-                Some(shorter) if code == "bad-body" && !left.is_zero() => self.arguments = shorter,
+                // The route of a read without arguments takes no parameter for them.
+                Some(shorter)
+                    if ["bad-body", "unknown-parameter"].contains(&code.as_str()) && !left.is_zero() =>
+                {
+                    self.has_arguments = shorter != "{}";
+                    self.arguments = shorter;
+                }
                 _ => return answered,
             }
         }

@@ -4,8 +4,14 @@
 //! So each `?` chooses its conversion by the type of its error.
 
 use crate::parse::named;
+use quote::ToTokens;
+use syn::punctuated::Punctuated;
 use syn::visit_mut::{self, VisitMut};
-use syn::{Expr, ExprMethodCall, Ident, ImplItem, Item, ItemImpl, parse_quote_spanned};
+use syn::{Expr, ExprMethodCall, Ident, ImplItem, Item, ItemImpl, Macro, Stmt, Token, parse_quote_spanned};
+
+/// Their arguments are expressions that run in place. Another macro may put a `?` into a closure.
+const PLAIN_MACROS: [&str; 8] =
+    ["format", "print", "println", "eprint", "eprintln", "write", "writeln", "vec"];
 
 struct Steps<'a>(&'a Ident);
 
@@ -27,10 +33,16 @@ impl VisitMut for Steps<'_> {
         visit_mut::visit_expr_method_call_mut(self, call);
 
         let is_step = call.method == "try_step" && call.args.len() == 2;
-        if let Some(Expr::Closure(work)) = call.args.last_mut().filter(|_| is_step)
-            && work.asyncness.is_some()
-        {
-            Work(self.0).visit_expr_mut(&mut work.body);
+        let Some(Expr::Closure(work)) = call.args.last_mut().filter(|_| is_step) else { return };
+        match &mut *work.body {
+            body if work.asyncness.is_some() => Work(self.0).visit_expr_mut(body),
+            Expr::Async(future) => Work(self.0).visit_block_mut(&mut future.block),
+            Expr::Block(body) => {
+                if let Some(Stmt::Expr(Expr::Async(future), None)) = body.block.stmts.last_mut() {
+                    Work(self.0).visit_block_mut(&mut future.block);
+                }
+            }
+            _ => {}
         }
     }
 }
@@ -52,6 +64,17 @@ impl VisitMut for Work<'_> {
                 ::#ringwork::generated::internal::ErrorType::of(&error).convert(error)
             })
         };
+    }
+
+    fn visit_macro_mut(&mut self, call: &mut Macro) {
+        let is_known =
+            call.path.segments.last().is_some_and(|last| PLAIN_MACROS.iter().any(|it| last.ident == it));
+        if is_known
+            && let Ok(mut arguments) = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated)
+        {
+            arguments.iter_mut().for_each(|argument| self.visit_expr_mut(argument));
+            call.tokens = arguments.into_token_stream();
+        }
     }
 
     fn visit_item_mut(&mut self, _: &mut Item) {}

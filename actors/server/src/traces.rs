@@ -44,6 +44,7 @@ struct Wanted {
     endpoint: Option<String>,
     /// `None` for no limit.
     timeout: Option<Duration>,
+    headers: Vec<(String, String)>,
 }
 
 /// Returns `None` if no traces are wanted. As the specification says, a value that cannot be parsed only adds a
@@ -106,7 +107,8 @@ fn wanted(
     let of_all_signals =
         || Some(format!("{}/v1/traces", variable("OTEL_EXPORTER_OTLP_ENDPOINT")?.trim_end_matches('/')));
     let endpoint = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(of_all_signals);
-    Ok(Some(Wanted { sampling, endpoint, timeout: timeout(option(&variable, "TIMEOUT"), warnings) }))
+    let headers = option(&variable, "HEADERS").and_then(|list| pairs(&list)).unwrap_or_default();
+    Ok(Some(Wanted { sampling, endpoint, timeout: timeout(option(&variable, "TIMEOUT"), warnings), headers }))
 }
 
 fn timeout(given: Option<String>, warnings: &mut Vec<String>) -> Option<Duration> {

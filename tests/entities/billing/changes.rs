@@ -4,7 +4,7 @@
 use ringwork::entities::{Log, Map, Ordered};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::OnceLock;
 
@@ -62,6 +62,16 @@ types! {
     #[serde(deny_unknown_fields)] struct Strict { first: String }
     struct Skipping { #[serde(default, skip_serializing_if = "String::is_empty")] first: String }
     struct Number(u64);
+    struct Phone { #[serde(default, skip_serializing_if = "Option::is_none")] phone: Option<String> }
+    struct Mobile { #[serde(default, skip_serializing_if = "Option::is_none")] mobile: Option<String> }
+    struct Street { street: String }
+    struct Floor { street: String, #[serde(default, skip_serializing_if = "Option::is_none")] floor: Option<u8> }
+    struct OptIn { #[serde(default, skip_serializing_if = "std::ops::Not::not")] mail: bool }
+    struct OptOut { #[serde(default = "yes")] mail: bool }
+    struct Size { bytes: u64 }
+    struct LockedSize { bytes: u64, is_locked: Option<bool> }
+    #[serde(tag = "by")] enum Sent { #[default] Mail, Post { stamp: u64 } }
+    #[serde(tag = "by")] enum Tracked { #[default] Mail, Post { stamp: u64, code: Option<u64> } }
     struct Limits { daily: u64 }
     struct MoreLimits { daily: u64, weekly: Option<u64> }
     struct Note { text: String }
@@ -77,6 +87,10 @@ types! {
     enum Five<T> { #[default] None, A(T), B(T), C(T), D(T), E(T) }
     enum Ends<First, Last> { #[default] None, First(First), Last(Last) }
     enum Other { #[default] Open, Paid, #[serde(other)] Unknown }
+}
+
+fn yes() -> bool {
+    true
 }
 
 fn days<const DAYS: u64>() -> u64 {
@@ -140,6 +154,9 @@ table! {
     retype_in_tagged: Paid<u64> => Paid<f64>, false;
     add_to_flattened: Flat<Name> => Flat<WithOption>, true;
     rename_in_flattened: Flat<WithOption> => Flat<Renamed>, false;
+    narrow: u64 => u16, false;
+    remove_sign_in_tagged: Paid<i64> => Paid<u64>, false;
+    json_to_string: Option<serde_json::Value> => Option<String>, false;
     list_to_set: Vec<u64> => BTreeSet<u64>, false;
 }
 
@@ -153,6 +170,11 @@ table! {
     add_to_nested: Limits => MoreLimits, true;
     add_within_option: Option<Note> => Option<SignedNote>, false;
     add_to_replaced: Name => WithOption, false;
+    rename_skipped: Phone => Mobile, false;
+    add_skipped_within_option: Option<Street> => Option<Floor>, false;
+    change_skipped_default: OptIn => OptOut, false;
+    add_within_map: BTreeMap<String, Size> => BTreeMap<String, LockedSize>, false;
+    add_within_variant: Sent => Tracked, false;
     add_within_list: Vec<Name> => Vec<WithOption>, false;
     reorder_map_key: Map<Two, u64> => Map<Swapped, u64>, false;
     add_within_inner_list: Map<u64, Vec<Name>> => Map<u64, Vec<WithOption>>, false;

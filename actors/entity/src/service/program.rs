@@ -79,7 +79,7 @@ pub(crate) struct RunningEntity {
 pub(crate) struct RunningProgram {
     pub(crate) entities: Vec<RunningEntity>,
     pub(crate) effects: Vec<RunningType>,
-    /// Whether another member states another version of the program.
+    /// Whether another member states another version of the program, or does not answer.
     pub(crate) is_mixed: bool,
 }
 
@@ -94,8 +94,8 @@ pub(crate) struct TrialOrder {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct TrialResult {
-    /// Why the first unreadable value cannot be read; null if there is none.
-    pub(crate) failure: Option<String>,
+    /// For each value, how the node writes it back, or why it cannot read it.
+    pub(crate) values: Vec<Result<MadeUpValue, String>>,
 }
 
 impl fmt::Display for TypePlace {
@@ -139,6 +139,11 @@ pub(crate) fn digests_of_terms(kind: &Kind, states: &[Sample], empty: &Rc<View>)
 }
 
 impl TypePlace {
+    /// A client can leave the fields of arguments out.
+    pub(crate) fn samples(&self, sampled: Sampled, empty: &Rc<View>) -> Samples {
+        sampled.samples(empty, matches!(self, Self::Arguments(_)))
+    }
+
     /// Looks in an entity, or else among the effects.
     pub(crate) fn type_in(&self, kind: Option<&Kind>) -> Option<Sampled> {
         let types = kind.map_or_else(types_of_effects, types_of);
@@ -199,7 +204,7 @@ impl RunningEntity {
         let mut indexes = Vec::new();
         let mut types = Vec::new();
         for (place, sampled) in types_of(kind) {
-            let samples = sampled.samples(empty, matches!(place, TypePlace::Arguments(_)));
+            let samples = place.samples(sampled, empty);
             if place == TypePlace::State {
                 let digests = kind.indexes.iter().map(|index| index.id()).zip(digests_of_terms(
                     kind,
@@ -266,7 +271,7 @@ async fn try_reading(
         samples.map_err(|_| Problem::bad_request("bad-body", "the values are written in base64"))?;
 
     off_thread(move |empty| TrialResult {
-        failure: samples.iter().find_map(|sample| sampled.rewrite(sample, empty).err()),
+        values: samples.iter().map(|sample| sampled.rewrite(sample, empty).map(MadeUpValue::from)).collect(),
     })
     .await
 }

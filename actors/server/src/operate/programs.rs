@@ -51,10 +51,12 @@ pub(super) fn own(state: &AppState) -> Option<ProgramIdentity> {
     state.module::<ProgramIdentity>().ok().cloned()
 }
 
-/// Whether the members that answer run different versions.
+/// Whether the members may run different versions: they say so, or one does not answer.
 #[doc(hidden)]
 pub async fn differ(state: &AppState) -> bool {
-    RunningProgram::all_in(&reports_of_members(state).await).len() > 1
+    let reports = reports_of_members(state).await;
+    let member_count = state.core.ring.load().state().members().count();
+    reports.len() < member_count || RunningProgram::all_in(&reports).len() > 1
 }
 
 pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {

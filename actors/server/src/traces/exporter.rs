@@ -95,7 +95,7 @@ fn trusted_certificates() -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// The library reads the headers and the compression from their variables by itself.
+/// The library reads the compression by itself. It reads the headers too, but takes an empty variable for a set one.
 fn build(wanted: &Wanted) -> Result<Counting, String> {
     let timeout = wanted.timeout.unwrap_or(UNLIMITED_TIMEOUT);
     let encryption = certificates::for_client_that_trusts(trusted_certificates()?);
@@ -103,9 +103,13 @@ fn build(wanted: &Wanted) -> Result<Counting, String> {
 
     let client = reqwest::blocking::Client::builder().tls_backend_preconfigured(encryption).timeout(timeout);
     let client = client.build().map_err(|error| error.to_string())?;
+
+    // The library decodes their values once more.
+    let headers = wanted.headers.iter().map(|(name, value)| (name.clone(), value.replace('%', "%25")));
     let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
     builder
         .with_http_client(Client(client))
+        .with_headers(headers.collect())
         .with_protocol(Protocol::HttpBinary)
         .with_endpoint(wanted.endpoint.clone().unwrap_or_default())
         .with_timeout(timeout)

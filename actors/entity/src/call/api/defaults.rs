@@ -10,7 +10,7 @@ use crate::call::api::state::tree::{name_of, packed, parse};
 use crate::call::wire::encoding::{JSON_PREFIX, NAMED_PREFIX, named};
 use ringwork_core::internal::value;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// Each trial decodes all arguments on the caller's thread. So defaults and sets each get these bytes in all, and a
@@ -25,6 +25,9 @@ const NESTED_BYTES_MAX: usize = 64 * 1024;
 const HEADER_BYTES_MAX: usize = 2048;
 /// Each further form of the arguments takes a request to the leader.
 const SINGLE_FIELDS_MAX: usize = 8;
+
+/// In the paths of a client, it stands for each key of a map.
+const WILDCARD: &str = "*";
 
 /// The names that lead to a field. Lists are passed through, so it stands for that field in all their elements.
 pub(crate) type Path = Vec<String>;
@@ -295,7 +298,9 @@ impl Defaults {
     /// defaults, also those that only a newer sender knows.
     pub(crate) fn forms(&self, encoded: &[u8], arguments: &Value, of_sender: &[Path]) -> Vec<Value> {
         let defaults = self.find_nested(encoded);
-        let all = defaults.iter().chain(of_sender.iter().take(SENDERS_PATHS_MAX));
+        let of_sender = of_sender.iter().take(SENDERS_PATHS_MAX).flat_map(|path| expanded(arguments, path));
+        let of_sender = BTreeSet::from_iter(of_sender);
+        let all = defaults.iter().chain(&of_sender);
         let shortest = without(arguments, all);
 
         let mut sorted = shortest.clone();
@@ -311,9 +316,50 @@ impl Defaults {
     }
 }
 
+/// The paths in a value for which one with wildcards stands.
+fn expanded(value: &Value, path: &[String]) -> BTreeSet<Path> {
+    match (value, path) {
+        (_, []) => [Vec::new()].into(),
+        (Value::Array(elements), _) => elements.iter().flat_map(|element| expanded(element, path)).collect(),
+        (Value::Object(fields), [name, rest @ ..]) => {
+            let chosen: Vec<_> = if name == WILDCARD {
+                fields.iter().collect()
+            } else {
+                fields.get_key_value(name).into_iter().collect()
+            };
+            let below = |(name, value): (&String, _)| {
+                Vec::from_iter(
+                    expanded(value, rest).into_iter().map(|rest| [vec![name.clone()], rest].concat()),
+                )
+            };
+            chosen.into_iter().flat_map(below).collect()
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Joins the paths of a field that has its default in all values of a map.
+fn with_wildcards(paths: &[Path], value: &Value) -> Vec<Path> {
+    let all = BTreeSet::from_iter(paths.iter().cloned());
+    let mut is_whole = BTreeMap::new();
+    let mut joined = |path: &Path| {
+        let patterns = (1..path.len().saturating_sub(1))
+            .map(|place| [&path[..place], &[WILDCARD.to_owned()], &path[place + 1..]].concat());
+        let mut patterns = patterns.filter(|pattern| {
+            *is_whole.entry(pattern.clone()).or_insert_with(|| {
+                let meant = expanded(value, pattern);
+                meant.len() > 1 && meant.is_subset(&all)
+            })
+        });
+        patterns.next().or_else(|| Some(path.clone()).filter(|path| path.iter().all(|name| name != WILDCARD)))
+    };
+    Vec::from_iter(BTreeSet::from_iter(paths.iter().filter_map(&mut joined)))
+}
+
 /// The value of the header by which a client names the fields in this JSON that have their defaults.
 pub fn header_of_defaults<M: Message>(json: &str) -> String {
-    let mut paths = Defaults::of::<M>().find_nested(&[JSON_PREFIX, json.as_bytes()].concat());
+    let paths = Defaults::of::<M>().find_nested(&[JSON_PREFIX, json.as_bytes()].concat());
+    let mut paths = with_wildcards(&paths, &serde_json::from_str(json).unwrap_or_default());
     let mut bytes = 0;
     paths.retain(|path| {
         bytes += path.iter().map(|name| name.len() + 4).sum::<usize>();

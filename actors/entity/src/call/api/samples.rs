@@ -5,6 +5,7 @@
 
 pub(crate) mod comparison;
 mod fields;
+pub(crate) mod outline;
 
 use crate::call::api::collection::scope::{Access, Pass};
 use crate::call::api::entity::Value as Stored;
@@ -27,7 +28,7 @@ use std::rc::Rc;
 const SAMPLED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// A value, as a program writes it.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sample {
     /// With the elements of its collections in their places.
     pub(crate) encoded: Vec<u8>,
@@ -162,7 +163,7 @@ impl Sampled {
             .is_ok_and(|again| sample.changes_to(&again, &Default::default()).is_empty())
     }
 
-    /// Each field that is not yet `seen` is emptied, because a program can leave an empty field out, or refuse it.
+    /// Varies the whole value, and each of its fields, unless its path is among those that were `seen`.
     fn variations(
         &self,
         encoded: &[u8],
@@ -173,18 +174,20 @@ impl Sampled {
         let parsed = Format::of(encoded).zip(parse(encoded));
         let mut places = parsed.as_ref().map(|(_, tree)| fields::places(tree)).unwrap_or_default();
         places.retain(|place| seen.insert(place.path.clone()));
+        let whole = seen.insert(String::new()).then_some(None);
 
         let empty = empty.clone();
-        places.into_iter().flat_map(move |place| {
+        whole.into_iter().chain(places.into_iter().map(Some)).flat_map(move |place| {
             let Some((format, tree)) = &parsed else { return Vec::new() };
             let read = |bytes: &Vec<u8>| self.rewrite(&Sample::of(bytes.clone()), &empty).ok();
 
-            let emptied = place.emptied(tree).and_then(|tree| read(&format.write(tree)));
-            let shortened = shortens.then(|| format.write(place.removed(tree)));
+            let varied = place.as_ref().map_or_else(|| fields::variations(tree), |place| place.varied(tree));
+            let varied = varied.into_iter().filter_map(|tree| read(&format.write(tree)));
+            let shortened = place.filter(|_| shortens).map(|place| format.write(place.removed(tree)));
             let shortened =
                 shortened.and_then(|bytes| read(&bytes).map(|it| Sample { shortened: Some(bytes), ..it }));
             // This drops the defaults that are random, too.
-            emptied.into_iter().chain(shortened).filter(|sample| self.keeps(sample, &empty)).collect()
+            varied.chain(shortened).filter(|sample| self.keeps(sample, &empty)).collect()
         })
     }
 

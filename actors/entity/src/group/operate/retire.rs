@@ -8,6 +8,7 @@ use crate::store::disk::{GroupId, parse};
 use crate::store::jobs::{Queued, StoredJob};
 use crate::store::rows::{Address, JOB, QUEUED};
 use futures_util::future::try_join_all;
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
 use std::sync::Arc;
@@ -99,7 +100,9 @@ pub(crate) async fn page(
     let kind = if from.first() == Some(&QUEUED) { QUEUED } else { JOB };
     let rows = caller.ask(group, ReadKeys { prefix: vec![kind].into(), from, most: ROWS_OF_A_PAGE }).await?;
     let jobs = try_join_all(rows.iter().map(|row| choice.read(caller, group, row))).await?;
-    let jobs = Vec::from_iter(rows.iter().zip(jobs).filter_map(|(row, job)| Some((row, job?.2))));
+    let jobs = Vec::from_iter(
+        rows.iter().zip(jobs).filter_map(|(row, job)| job.map(|(sender, _, what)| (row, sender, what))),
+    );
 
     let after = |row: &Blob| (group, Blob::from([row, &[0][..]].concat()));
     let next = match rows.last() {
@@ -111,11 +114,13 @@ pub(crate) async fn page(
         return Ok(Page { behind: jobs.len() as u64, next, ..Page::default() });
     }
     if choice.is_dry {
-        return Ok(Page { found: jobs.into_iter().map(|(_, what)| what).collect(), next, behind: 0 });
+        return Ok(Page { found: jobs.into_iter().map(|(.., what)| what).collect(), next, behind: 0 });
     }
 
-    // The message behind a cancelled one becomes a job, whose row is usually among the next ones.
-    try_join_all(jobs.iter().map(|(row, _)| choice.cancel(caller, group, row))).await?;
-    let next = jobs.first().filter(|_| !choice.is_of_timers).map(|(row, _)| after(row)).or(next);
-    Ok(Page { found: jobs.into_iter().map(|(_, what)| what).collect(), next, behind: 0 })
+    try_join_all(jobs.iter().map(|(row, ..)| choice.cancel(caller, group, row))).await?;
+
+    // The message behind a cancelled one becomes a job, whose row can be anywhere among those of its sender.
+    let first_of_sender = |(_, sender, _): &(_, Address, _)| (group, Blob(sender.message(CallId::default())));
+    let next = jobs.first().filter(|_| !choice.is_of_timers).map(first_of_sender).or(next);
+    Ok(Page { found: jobs.into_iter().map(|(.., what)| what).collect(), next, behind: 0 })
 }

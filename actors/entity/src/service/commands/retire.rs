@@ -13,8 +13,8 @@ use std::io::Write;
 
 const EXAMPLES_MAX: usize = 10;
 const DELETIONS_AT_A_TIME: usize = 16;
-/// A cancelled message lets the one behind it become the first of its queue, which a pass can miss.
-const PASSES_MAX: usize = 1000;
+/// The calls that send messages may go on. Beyond those that were waiting at first, only this many are cancelled.
+const LATER_MESSAGES_MAX: usize = 10_000;
 
 pub(super) const HELP: &str = "\
 Example: ringwork entities retire timers accounts --method remind
@@ -85,20 +85,40 @@ async fn retire_jobs(
         dry_run: !arguments.yes,
     };
 
-    for _ in 0..PASSES_MAX {
-        let count_before = tally.count;
-        tally.behind = 0;
-        loop {
-            let page: RetiredPage = understood(client.post(&path, Some(&json!(order))).await?)?;
-            tally.add(page.found);
-            tally.behind += page.behind;
-            order.after = page.next;
-            if order.after.is_none() {
-                break;
-            }
-        }
+    if order.dry_run || order.jobs == RetiredJobs::Timers {
+        return pass(client, &path, &mut order, tally, usize::MAX).await;
+    }
 
-        if order.dry_run || order.jobs == RetiredJobs::Timers || tally.count == count_before {
+    let mut waiting = Tally::default();
+    order.dry_run = true;
+    pass(client, &path, &mut order, &mut waiting, usize::MAX).await?;
+
+    // A message can become the first of its queue behind the back of a pass.
+    order.dry_run = false;
+    loop {
+        let count_before = tally.count;
+        pass(client, &path, &mut order, tally, waiting.count + LATER_MESSAGES_MAX).await?;
+        if tally.count == count_before {
+            return Ok(());
+        }
+    }
+}
+
+/// Goes through all pages once.
+async fn pass(
+    client: &NodeClient,
+    path: &str,
+    order: &mut RetireOrder,
+    tally: &mut Tally,
+    count_max: usize,
+) -> Result<(), CliError> {
+    tally.behind = 0;
+    while tally.count <= count_max {
+        let page: RetiredPage = understood(client.post(path, Some(&json!(order))).await?)?;
+        tally.add(page.found);
+        tally.behind += page.behind;
+        order.after = page.next;
+        if order.after.is_none() {
             return Ok(());
         }
     }

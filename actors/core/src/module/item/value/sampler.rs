@@ -25,8 +25,8 @@ const DEPTH_MAX: usize = 48;
 /// More than a sample can have.
 const ENCODED_LEVELS_MAX: usize = 128;
 
-/// For the usual types that parse a text. The numbers are small, because a type may allocate by them.
-const TEXTS: [&str; 11] = [
+/// For the usual types that parse a text.
+const TEXTS: [&str; 15] = [
     "a",
     "1",
     "67e55044-10b1-426f-9247-bb680e5fe0c8",
@@ -38,7 +38,13 @@ const TEXTS: [&str; 11] = [
     "192.0.2.1:80",
     "https://example.com/",
     "ann@example.com",
+    "Mon",
+    "January",
+    "UTC",
+    "1s",
 ];
+/// The samples of integers of 8 to 128 bits. A large number would show the width too, but a type may allocate by it.
+pub const INTEGERS: std::ops::RangeInclusive<u64> = 2..=6;
 /// Two equal elements tell a list from a set.
 const LENGTHS: [usize; 3] = [2, 1, 0];
 
@@ -71,8 +77,9 @@ pub struct Sampler {
     searches: BTreeMap<Vec<Step>, Search>,
     /// The enums and options of this attempt that have further variants.
     unfinished: Vec<Vec<Step>>,
-    /// The places of this attempt whose values were guessed.
+    /// The places of this attempt whose values were guessed, and those that have integers.
     guessed: Vec<Vec<Step>>,
+    integers: Vec<Vec<Step>>,
 }
 
 /// Returns the samples, and whether they show all parts of the type. `attempt` calls [`Sampler::make`] once.
@@ -149,6 +156,13 @@ impl Sampler {
         choice.current.min(count.saturating_sub(1))
     }
 
+    fn choose_integer(&mut self, bits: u32, is_signed: bool) -> i64 {
+        let own = (INTEGERS.start() + u64::from((bits / 8).ilog2())).cast_signed();
+        let numbers = &[-own, own, 1][usize::from(!is_signed)..];
+        self.integers.push(self.path.clone());
+        numbers[self.choose(numbers.len(), numbers.len())]
+    }
+
     fn choose_variant(&mut self, count: usize) -> usize {
         let variant = self.choose(count, 1);
         if variant + 1 < count && !self.unfinished.contains(&self.path) {
@@ -177,6 +191,22 @@ impl Sampler {
         }
         if let Some(leaves_out) = self.searches.get_mut(&self.path).and_then(|it| it.refuse(self.refusal)) {
             return Some(leaves_out);
+        }
+
+        // A type can refuse what its parts make together, as a duration refuses negative nanoseconds.
+        let mut has_moved = false;
+        let is_whole = matches!(self.refusal, Error::Other)
+            && !self.has_met_recursion
+            && !self.choices.contains_key(&self.path);
+        for path in self.integers.iter().filter(|_| is_whole) {
+            let open = self
+                .choices
+                .get_mut(path)
+                .filter(|it| path.starts_with(&self.path) && it.current + 1 < it.count);
+            has_moved |= open.map(|choice| choice.current += 1).is_some();
+        }
+        if has_moved {
+            return Some(false);
         }
 
         (0..=self.path.len()).rev().find_map(|length| {
@@ -280,10 +310,13 @@ macro_rules! constants {
     };
 }
 
-macro_rules! signed {
-    ($($request:ident)*) => {
+macro_rules! integers {
+    ($($request:ident: $kind:ty,)*) => {
         $(fn $request<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            visitor.visit_i64([-1, 1][self.choose(2, 2)])
+            match self.choose_integer(<$kind>::BITS, <$kind>::MIN != 0) {
+                negative @ ..0 => visitor.visit_i64(negative),
+                number => visitor.visit_u64(number.unsigned_abs()),
+            }
         })*
     };
 }
@@ -293,11 +326,6 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     constants! {
         deserialize_bool: visit_bool(true),
-        deserialize_u8: visit_u64(1),
-        deserialize_u16: visit_u64(1),
-        deserialize_u32: visit_u64(1),
-        deserialize_u64: visit_u64(1),
-        deserialize_u128: visit_u64(1),
         deserialize_f32: visit_f32(0.1),
         deserialize_f64: visit_f64(0.1),
         deserialize_char: visit_char('a'),
@@ -306,7 +334,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         deserialize_unit: visit_unit(),
         deserialize_ignored_any: visit_unit(),
     }
-    signed!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128);
+    integers! {
+        deserialize_u8: u8, deserialize_u16: u16, deserialize_u32: u32, deserialize_u64: u64, deserialize_u128: u128,
+        deserialize_i8: i8, deserialize_i16: i16, deserialize_i32: i32, deserialize_i64: i64, deserialize_i128: i128,
+    }
 
     /// A `Map` and a `Log` ask in this way, and take a list of their elements.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -328,6 +359,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+        // With `#[serde(tag, content)]`, the tag is the first field of a struct, all of which has to be guessed.
+        if let [.., Step::Type(_), Step::Field(0)] = self.path[..] {
+            self.path.pop();
+        }
         Err(Error::WantsName)
     }
 
@@ -384,6 +419,9 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         fields: &[&str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if let Some(value) = self.guess() {
+            return value.deserialize_any(visitor);
+        }
         self.deserialize_tuple_struct(name, fields.len(), visitor)
     }
 

@@ -100,3 +100,14 @@ fn beyond_the_bounds_the_defaults_stay_in_the_digest() {
     let sorted = form.as_object().unwrap().values().filter(|set| **set == json!(Vec::from_iter(0..10)));
     assert!((*TRIALS.end()..2 * TRIALS.end()).contains(&sorted.count()));
 }
+
+#[test]
+fn one_path_of_a_client_stands_for_all_values_of_a_map() {
+    let path = |key: &str, field: &str| ["lines", key, field].map(str::to_owned).to_vec();
+    let value = json!({ "lines": { "a": { "tip": 0, "fee": 0 }, "b": { "tip": 0, "fee": 1 } } });
+    let defaults = [path("a", "fee"), path("a", "tip"), path("b", "tip")];
+
+    let sent = with_wildcards(&defaults, &value);
+    assert_eq!(sent, [path("*", "tip"), path("a", "fee")]);
+    assert_eq!(BTreeSet::from_iter(sent.iter().flat_map(|path| expanded(&value, path))), defaults.into());
+}

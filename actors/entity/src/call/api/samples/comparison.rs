@@ -1,52 +1,29 @@
 //! Finds what differs between a sample and what another program makes of it.
 
 use super::Sample;
-use super::fields::{names, path_below, visit_structs};
+use super::fields::path_below;
+use super::outline::Outline;
 use crate::call::api::state::tree::parse;
 use crate::call::api::{inspect, state};
 use rmpv::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// What has happened to a field.
+/// What has happened to a field. An old leader keeps unknown fields by their places, so it matters whether the struct
+/// around one `can_move`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    /// It is gone.
-    Removed,
-    /// It is gone, and its struct has a new field.
-    Renamed,
+    Added {
+        can_move: bool,
+    },
+    Removed {
+        can_move: bool,
+    },
     /// It has another type or value.
     Altered,
+    /// It has become a float with more bits.
+    Widened,
     /// It has become a `Map` or a `Log`, or has ceased to be one.
     Moved,
-    /// It is new, in a struct that has no fixed place. An old leader keeps unknown fields by their places.
-    AddedWithoutPlace,
-}
-
-/// Which structs of a state the running program may move, or replace as a whole.
-#[derive(Default)]
-pub(crate) struct Movable {
-    /// The paths of the fields that are an `Option`.
-    options: BTreeSet<String>,
-    /// The places of each struct, by the names of its fields. `None` stands for the arguments of a write.
-    places: BTreeMap<Vec<String>, BTreeSet<Option<String>>>,
-}
-
-impl Movable {
-    pub(crate) fn add(&mut self, sample: &Sample, is_state: bool) {
-        let Some(tree) = parse(&sample.encoded) else { return };
-        visit_structs(&tree, "", &[], &mut |path, _, fields| {
-            let absent = fields.iter().filter(|(_, value)| is_state && value.is_nil());
-            self.options.extend(absent.map(|(name, _)| path_below(path, name)));
-            if !path.is_empty() {
-                self.places.entry(names(fields)).or_default().insert(is_state.then(|| path.to_owned()));
-            }
-        });
-    }
-
-    fn has(&self, path: &str, fields: &[(Value, Value)]) -> bool {
-        let has_other_places = || self.places.get(&names(fields)).is_some_and(|places| places.len() > 1);
-        !path.is_empty() && (self.options.contains(path) || has_other_places())
-    }
 }
 
 impl Sample {
@@ -61,8 +38,8 @@ impl Sample {
     }
 
     /// Each has the path of its field.
-    pub(crate) fn changes_to(&self, rewritten: &Self, movable: &Movable) -> Vec<(Change, String)> {
-        let mut comparison = Comparison { collections: self.collections(), movable, changes: Vec::new() };
+    pub(crate) fn changes_to(&self, rewritten: &Self, running: &Outline) -> Vec<(Change, String)> {
+        let mut comparison = Comparison { collections: self.collections(), running, changes: Vec::new() };
         if let Some((before, after)) = parse(&self.encoded).zip(parse(&rewritten.encoded)) {
             comparison.compare(&before, &after, "", Surroundings::default());
         }
@@ -82,7 +59,7 @@ impl Sample {
 
 struct Comparison<'a> {
     collections: BTreeMap<String, u8>,
-    movable: &'a Movable,
+    running: &'a Outline,
     changes: Vec<(Change, String)>,
 }
 
@@ -105,10 +82,18 @@ impl Comparison<'_> {
         around.is_in_collection |= levels.is_some();
 
         match (before, after) {
+            // A log that does not begin at 0 has its elements in a field.
+            (Value::Map(before), Value::Map(after)) if levels == Some(1) && around.list_count == 0 => {
+                if let Some((before, after)) = before.last().zip(after.last()) {
+                    self.compare(&before.1, &after.1, path, around);
+                }
+            }
             (Value::Map(before), Value::Map(after)) => {
-                around.can_move |= !around.is_in_collection && self.movable.has(path, before);
+                let can_move = [before, after].into_iter().any(|fields| self.running.can_move(path, fields));
+                around.can_move |= can_move && !around.is_in_collection;
                 self.compare_fields(before, after, path, Surroundings { list_count: 0, ..around });
             }
+            (Value::F32(_), Value::F64(_)) => self.changes.push((Change::Widened, path.to_owned())),
             (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
                 around.can_move |= levels.is_none_or(|levels| around.list_count >= levels);
                 around.list_count = around.list_count.saturating_add(1);
@@ -132,18 +117,16 @@ impl Comparison<'_> {
         path: &str,
         around: Surroundings,
     ) {
-        let added = after.iter().find(|(name, _)| field(before, name).is_none());
+        let Surroundings { can_move, .. } = around;
         for (name, value) in before {
             let path = path_below(path, name);
             match field(after, name) {
                 Some(rewritten) => self.compare(value, rewritten, &path, around),
-                None if added.is_some() => self.changes.push((Change::Renamed, path)),
-                None => self.changes.push((Change::Removed, path)),
+                None => self.changes.push((Change::Removed { can_move }, path)),
             }
         }
 
-        if let Some((name, _)) = added.filter(|_| around.can_move) {
-            self.changes.push((Change::AddedWithoutPlace, path_below(path, name)));
-        }
+        let added = after.iter().filter(|(name, _)| field(before, name).is_none());
+        self.changes.extend(added.map(|(name, _)| (Change::Added { can_move }, path_below(path, name))));
     }
 }

@@ -63,6 +63,23 @@ pub(super) fn places(tree: &Value) -> Vec<Place> {
     found
 }
 
+/// Values that its type may take too: an empty one, which a program can leave out, and those of a wider type.
+pub(super) fn variations(value: &Value) -> Vec<Value> {
+    match value {
+        Value::Array(elements) => {
+            let is_plain = |last: &&Value| !last.is_map() && !last.is_array();
+            let lasts = elements.last().filter(is_plain).map(variations).unwrap_or_default();
+            let with = |last| Value::Array([&elements[..elements.len() - 1], &[last]].concat());
+            lasts.into_iter().map(with).chain([Value::Array(Vec::new())]).collect()
+        }
+        Value::Map(_) => vec![Value::Map(Vec::new())],
+        Value::String(_) => vec!["".into(), Value::Map(vec![("a".into(), 1.into())])],
+        Value::Integer(_) => vec![0.into(), (-1).into()],
+        Value::Boolean(_) => vec![false.into()],
+        _ => Vec::new(),
+    }
+}
+
 impl Place {
     fn fields_in<'a>(&self, tree: &'a mut Value) -> Option<&'a mut Vec<(Value, Value)>> {
         let found = self.outer.iter().try_fold(tree, |tree, position| match tree {
@@ -73,19 +90,16 @@ impl Place {
         if let Value::Map(fields) = found? { Some(fields) } else { None }
     }
 
-    /// A copy of its sample in which it is empty, if its kind has an empty value.
-    pub(super) fn emptied(&self, tree: &Value) -> Option<Value> {
+    /// Copies of its sample, each with another of its [`variations`].
+    pub(super) fn varied(&self, tree: &Value) -> Vec<Value> {
         let mut copy = tree.clone();
-        let (_, value) = self.fields_in(&mut copy)?.get_mut(self.position)?;
-        *value = match value {
-            Value::Array(_) => Value::Array(Vec::new()),
-            Value::Map(_) => Value::Map(Vec::new()),
-            Value::String(_) => "".into(),
-            Value::Integer(_) => 0.into(),
-            Value::Boolean(_) => false.into(),
-            _ => return None,
+        let values = self.fields_in(&mut copy).map(|fields| variations(&fields[self.position].1));
+
+        let with = |value| {
+            self.fields_in(&mut copy)?[self.position].1 = value;
+            Some(copy.clone())
         };
-        Some(copy)
+        values.into_iter().flatten().filter_map(with).collect()
     }
 
     /// A copy of its sample without it.

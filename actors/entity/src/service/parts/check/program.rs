@@ -6,7 +6,6 @@ use super::types::Types;
 use super::{Kinds, failed};
 use crate::call::api::method::Kind;
 use crate::call::api::samples::Sample;
-use crate::call::api::samples::comparison::Movable;
 use crate::service::program::{
     MadeUpValue, PROGRAM, RunningEntity, RunningProgram, RunningType, TypePlace, digests_of_terms,
 };
@@ -29,8 +28,8 @@ pub(super) async fn compare(client: &NodeClient, kinds: &Kinds, report: &mut Rep
     report.has_compared_programs = true;
 
     if running.is_mixed {
-        let why = "the nodes run different versions, and only that of the asked node was compared; check at a node \
-                   of each version";
+        let why = "another node runs another version or does not answer, and only the program of the asked node was \
+                   compared";
         report.warn_of_entity(CLUSTER, "versions", why.to_owned());
     }
 
@@ -45,7 +44,7 @@ pub(super) async fn compare(client: &NodeClient, kinds: &Kinds, report: &mut Rep
         }
     }
 
-    let types = Types { client, empty: &empty, kind: None, movable: Movable::default() };
+    let types = Types { client, empty: &empty, kind: None, arguments: Vec::new() };
     for effect in &running.effects {
         compare_type(&types, effect, &samples_of(effect)?, report).await?;
     }
@@ -71,17 +70,12 @@ async fn compare_entity(
     }
 
     let all_samples: Vec<_> = entity.types.iter().map(samples_of).collect::<Result<_, _>>()?;
-    let mut movable = Movable::default();
-    for (running, samples) in entity.types.iter().zip(&all_samples) {
-        let is_state = running.place == TypePlace::State;
-        if is_state
-            || matches!(&running.place, TypePlace::Arguments(it) if entity.writing_methods.contains(it))
-        {
-            samples.iter().for_each(|sample| movable.add(sample, is_state));
-        }
-    }
+    let writes =
+        |place: &TypePlace| matches!(place, TypePlace::Arguments(it) if entity.writing_methods.contains(it));
+    let arguments = entity.types.iter().zip(&all_samples).filter(|(running, _)| writes(&running.place));
+    let types =
+        Types { client, empty, kind: Some(kind), arguments: arguments.map(|(_, it)| &it[..]).collect() };
 
-    let types = Types { client, empty, kind: Some(kind), movable };
     for (running, samples) in entity.types.iter().zip(&all_samples) {
         if running.place == TypePlace::State {
             compare_indexes(entity, kind, samples, empty, report);
@@ -103,14 +97,15 @@ async fn compare_type(
     report: &mut Report,
 ) -> Result<(), CliError> {
     let entity = types.kind.map_or(EFFECTS, |kind| kind.name);
-    match types.compare(place, samples).await? {
-        Some(why) => report.warn_of_entity(entity, &place.to_string(), why),
-        None if *is_complete || place.type_in(types.kind).is_none() => {}
-        None => {
-            let why = "the node could not make up all values of the type, so a change in it may go unseen. The usual \
-                       causes are an untagged enum, and a text in a format of your own";
-            report.warn_of_entity(entity, &format!("{place} (not compared)"), why.to_owned());
-        }
+    for (field, why) in types.compare(place, samples).await? {
+        let place = if field.is_empty() { place.to_string() } else { format!("{place}, field {field}") };
+        report.warn_of_entity(entity, &place, why);
+    }
+
+    if !is_complete && place.type_in(types.kind).is_some() {
+        let why = "the node could not make up all values of the type, so a change in it may go unseen. The usual \
+                   causes are an untagged enum, and a text in a format of your own";
+        report.warn_of_entity(entity, &format!("{place} (not compared)"), why.to_owned());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Finds values of a type with `#[serde(tag)]` or `#[serde(flatten)]`.
+//! Finds values of a type with `#[serde(tag)]`, also with `content`, or `#[serde(flatten)]`.
 //!
 //! serde reads such a value into a buffer before it looks at the type, so the sampler is not told what to answer. It
 //! guesses a whole value instead, and changes one part at a time. A refusal is then about the part that changed last.
@@ -10,7 +10,7 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use std::collections::BTreeSet;
 
 const DEPTH_MAX: usize = 12;
-const TUPLE_FIELDS_MAX: usize = 8;
+const TUPLE_FIELDS_MAX: usize = 32;
 
 /// A struct or a map in an encoded sample.
 pub struct WrittenStruct {
@@ -25,6 +25,8 @@ enum Form {
     Text(usize),
     Number,
     Flag,
+    /// Finds out whether this value or its key is of the enum with these variants.
+    FlagForEnum(&'static [&'static str]),
     Struct,
     List,
     /// A tag, or a variant without content.
@@ -119,7 +121,7 @@ impl Guess {
             (_, Form::Flag) => Form::Struct,
             (_, Form::Struct) if depth > 0 => Form::List,
             (_, Form::Name(_)) => Form::Variant,
-            (_, Form::Struct | Form::List | Form::Variant) => return None,
+            (_, Form::Struct | Form::List | Form::Variant | Form::FlagForEnum(_)) => return None,
         };
 
         *self.newest() = Part { form: next_form, parts: Vec::new() };
@@ -128,6 +130,18 @@ impl Guess {
             Form::Struct => self.add(depth, ""),
             _ => Some(()),
         }
+    }
+
+    /// The key of the part that has changed last, if it is one that a map was tried with.
+    fn tried_key(&mut self) -> Option<usize> {
+        let name = self.newest_name()?;
+        TEXTS.iter().position(|text| *text == name)
+    }
+
+    fn with_key(mut self, key: &str) -> Option<Self> {
+        let depth = self.newest.len().checked_sub(1)?;
+        *self.part(depth).parts.last_mut()? = (key.to_owned(), FIRST);
+        Some(self)
     }
 
     fn is_in_short_list(&mut self) -> bool {
@@ -158,10 +172,17 @@ impl Search {
     /// Returns whether a part of the type is given up; `None` if there is no other guess.
     pub(super) fn refuse(&mut self, refusal: Refusal) -> Option<bool> {
         let is_absent = self.current.is_probe && matches!(refusal, Refusal::UnknownField);
-        let corrected = match refusal {
-            Refusal::UnknownVariant(names) if matches!(self.current.newest().form, Form::Text(_)) => {
-                self.branch(names)
+        let corrected = match (refusal, self.current.newest().form) {
+            // A map reads a key before its value. If a flag gets the same refusal as a text, that is about the key.
+            (Refusal::UnknownVariant(names), Form::Text(_)) => {
+                self.current.newest().form = Form::FlagForEnum(names);
+                Some(())
             }
+            (Refusal::UnknownVariant(names), Form::FlagForEnum(_)) => self.correct_key(|_| names),
+            (Refusal::Other, Form::Flag) => {
+                self.correct_key(|number| TEXTS.get(number + 1..=number + 1).unwrap_or(&[]))
+            }
+            (_, Form::FlagForEnum(names)) => self.branch(names),
             _ if is_absent => None,
             _ => self.current.correct(refusal),
         };
@@ -171,6 +192,17 @@ impl Search {
 
         self.current = self.waiting.pop().or_else(|| self.accepted.take())?;
         Some(!is_absent)
+    }
+
+    /// `keys` returns those to try after the text with this number.
+    fn correct_key(&mut self, keys: impl FnOnce(usize) -> &'static [&'static str]) -> Option<()> {
+        // The map was given a field of a struct around it.
+        let Some(number) = self.current.tried_key() else { return self.current.move_field_outward() };
+
+        let (first, others) = keys(number).split_first()?;
+        self.waiting.extend(others.iter().filter_map(|key| self.current.clone().with_key(key)));
+        self.current = self.current.clone().with_key(first)?;
+        Some(())
     }
 
     fn branch(&mut self, names: &'static [&'static str]) -> Option<()> {
@@ -212,7 +244,9 @@ impl Search {
         for name in
             names.filter(|name| part.form == Form::Struct && part.parts.iter().all(|it| it.0 != *name))
         {
-            if self.probed.insert([outer, &[tag.clone(), name.to_owned()]].concat()) {
+            // A struct within itself has nothing new to show.
+            let is_recursion = outer.iter().filter(|outer| *outer == name).count() > 1;
+            if !is_recursion && self.probed.insert([outer, &[tag.clone(), name.to_owned()]].concat()) {
                 let mut probe =
                     Guess { whole: self.current.whole.clone(), newest: at.clone(), is_probe: true };
                 self.waiting.extend(probe.add(at.len(), name).map(|()| probe));
@@ -234,8 +268,8 @@ impl Search {
 }
 
 impl Part {
-    fn fields<'de>(&self) -> MapDeserializer<'de, impl Iterator<Item = (&str, &Self)>, Refusal> {
-        MapDeserializer::new(self.parts.iter().map(|(name, part)| (name.as_str(), part)))
+    fn fields<'de>(&self) -> MapDeserializer<'de, impl Iterator<Item = (Key<'_>, &Self)>, Refusal> {
+        MapDeserializer::new(self.parts.iter().map(|(name, part)| (Key(name), part)))
     }
 }
 
@@ -261,7 +295,7 @@ impl<'de> Deserializer<'de> for &Part {
             Form::Text(number) => visitor.visit_borrowed_str(TEXTS[number]),
             Form::Name(name) => visitor.visit_borrowed_str(name),
             Form::Number => visitor.visit_u64(1),
-            Form::Flag => visitor.visit_bool(true),
+            Form::Flag | Form::FlagForEnum(_) => visitor.visit_bool(true),
             Form::Struct | Form::Variant => visitor.visit_map(self.fields()),
             Form::List => visitor.visit_seq(SeqDeserializer::new(self.parts.iter().map(|(_, part)| part))),
         }
@@ -279,7 +313,50 @@ impl<'de> Deserializer<'de> for &Part {
         match self.form {
             Form::Text(number) => visitor.visit_enum(TEXTS[number].into_deserializer()),
             Form::Name(name) => visitor.visit_enum(name.into_deserializer()),
+            Form::Number | Form::Flag | Form::FlagForEnum(_) => Err(Refusal::WrongType),
             _ => visitor.visit_enum(MapAccessDeserializer::new(self.fields())),
         }
+    }
+}
+
+/// The name of a field, or the key of a map.
+struct Key<'a>(&'a str);
+
+impl IntoDeserializer<'_, Refusal> for Key<'_> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+macro_rules! numbers {
+    ($($request:ident)*) => {
+        $(fn $request<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refusal> {
+            visitor.visit_u64(1)
+        })*
+    };
+}
+
+impl<'de> Deserializer<'de> for Key<'_> {
+    type Error = Refusal;
+
+    serde::forward_to_deserialize_any! {
+        bool i128 u128 f32 f64 char str string bytes byte_buf option unit unit_struct seq tuple tuple_struct map struct
+        identifier ignored_any
+    }
+    numbers!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
+    numbers!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Refusal> {
+        visitor.visit_str(self.0)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Refusal> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Refusal> {
+        visitor.visit_enum(self.0.into_deserializer())
     }
 }

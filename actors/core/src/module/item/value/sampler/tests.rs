@@ -37,7 +37,7 @@ enum Payment {
     Cash,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 struct Email(String);
 
@@ -107,7 +107,7 @@ enum Never {}
 fn each_variant_is_seen_at_any_depth() {
     assert_eq!(
         samples::<(Payment, Option<i8>)>(true),
-        json!([[{ "Card": { "is_stored": true } }, -1], [{ "Card": { "is_stored": null } }, null], ["Cash", null]])
+        json!([[{ "Card": { "is_stored": true } }, -2], [{ "Card": { "is_stored": null } }, null], ["Cash", null]])
     );
 }
 
@@ -120,7 +120,7 @@ fn a_parsed_text_is_found_and_a_recursion_ends() {
 #[test]
 fn a_type_that_takes_no_sample_is_left_out_where_that_is_possible() {
     assert_eq!(samples::<Never>(false), json!([]));
-    assert_eq!(samples::<(u8, Vec<Never>)>(false), json!([[1, []]]));
+    assert_eq!(samples::<(u8, Vec<Never>)>(false), json!([[2, []]]));
     assert_eq!(samples::<Untagged>(false), json!(["a"]));
 }
 
@@ -140,6 +140,53 @@ fn tagged_and_flattened_types_are_guessed() {
     ];
     assert_shown::<Vec<Tagged>>(&parts);
     assert_shown::<Flattened>(&parts);
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind", content = "value")]
+enum Adjacent {
+    Text(Email),
+    Fields { count: u64 },
+    Nothing,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Status {
+    Open,
+    Paid,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Maps {
+    Only { by_id: BTreeMap<Email, Holder>, by_status: BTreeMap<Status, u8>, hash: [u8; 32] },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Beside {
+    #[serde(flatten)]
+    folder: Folder,
+    by_number: BTreeMap<u32, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(try_from = "(i64, i32)")]
+struct Span(i64, i32);
+
+impl TryFrom<(i64, i32)> for Span {
+    type Error = &'static str;
+
+    fn try_from((seconds, nanoseconds): (i64, i32)) -> Result<Self, Self::Error> {
+        (nanoseconds >= 0).then_some(Self(seconds, nanoseconds)).ok_or("it is negative")
+    }
+}
+
+#[test]
+fn adjacent_tags_keys_of_maps_and_checked_numbers_are_found() {
+    assert_shown::<Adjacent>(&["value:ann@example.com", "value:{count:1}", "kind:Nothing"]);
+    assert_shown::<Maps>(&[".com:{age:1,id:a}", "{Open:1}", "{Paid:1}"]);
+    assert_shown::<Beside>(&["by_number:{1:a}"]);
+    assert_eq!(samples::<Span>(true), json!([[5, 4]]));
 }
 
 #[test]
