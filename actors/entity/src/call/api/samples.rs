@@ -163,7 +163,7 @@ impl Sampled {
             .is_ok_and(|again| sample.changes_to(&again, &Default::default()).is_empty())
     }
 
-    /// Varies the whole value, and each of its fields, unless its path is among those that were `seen`.
+    /// Varies the whole value, and each of its fields that is not among those `seen`.
     fn variations(
         &self,
         encoded: &[u8],
@@ -173,7 +173,7 @@ impl Sampled {
     ) -> impl Iterator<Item = Sample> + use<'_> {
         let parsed = Format::of(encoded).zip(parse(encoded));
         let mut places = parsed.as_ref().map(|(_, tree)| fields::places(tree)).unwrap_or_default();
-        places.retain(|place| seen.insert(place.path.clone()));
+        places.retain(|place| seen.insert(place.identity.clone()));
         let whole = seen.insert(String::new()).then_some(None);
 
         let empty = empty.clone();

@@ -1,13 +1,13 @@
 //! The fields of a sample, at any depth.
 
-use crate::call::api::state::tree::name_of;
+use crate::call::api::state::tree::{is_empty, name_of};
 use ringwork_core::internal::value::sampler::WrittenStruct;
 use rmpv::Value;
 
 /// One field.
 pub(super) struct Place {
-    /// The names that lead to it, such as `lines.price`. Lists are passed through.
-    pub(super) path: String,
+    /// Its path, the tag that its struct may have, and whether it is empty. One sample of each is enough to vary.
+    pub(super) identity: String,
     /// The positions that lead to its struct, and its own one there.
     outer: Vec<usize>,
     position: usize,
@@ -56,8 +56,10 @@ pub(super) fn structs(tree: &Value) -> Vec<WrittenStruct> {
 pub(super) fn places(tree: &Value) -> Vec<Place> {
     let mut found = Vec::new();
     visit_structs(tree, "", &[], &mut |path, outer, fields| {
-        for (position, (name, _)) in fields.iter().enumerate() {
-            found.push(Place { path: path_below(path, name), outer: outer.to_vec(), position });
+        let tag = fields.first().and_then(|(_, first)| first.as_str()).unwrap_or_default();
+        for (position, (name, value)) in fields.iter().enumerate() {
+            let identity = format!("{} {tag} {}", path_below(path, name), is_empty(value));
+            found.push(Place { identity, outer: outer.to_vec(), position });
         }
     });
     found

@@ -105,7 +105,7 @@ fn json_with(value: Value, text_of: fn(Value) -> String) -> serde_json::Value {
 }
 
 /// serde can leave a field with such a value out.
-pub(super) fn is_empty(value: &Value) -> bool {
+pub(crate) fn is_empty(value: &Value) -> bool {
     [Value::Nil, false.into(), 0.into(), "".into(), Value::Array(vec![]), Value::Map(vec![])].contains(value)
 }
 
