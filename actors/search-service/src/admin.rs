@@ -5,9 +5,10 @@ use super::SearchNode;
 use super::schema_text::{UPLOAD_BYTES_MAX, compacted};
 use super::solr::directory_problem;
 use super::sources::{AddedDocuments, MESSAGES_INDEX, Source};
-use crate::SearchFuture;
+use crate::{SearchFuture, searching};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
+use futures_util::future::join_all;
 use input::Query;
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::context::metadata::{catch_up, change};
@@ -167,23 +168,33 @@ impl SearchNode {
             return Ok(());
         }
 
-        for (node, status) in self.cluster.status(self.app.request_timeout).await {
-            let status = status.map_err(|why| {
+        // An index counts only what it has committed, and it counts nothing while it is rebuilt.
+        let within = self.app.request_timeout;
+        join_all(indexes.iter().map(|index| self.cluster.wait_ready(index, within))).await;
+        searching::refresh(self.core(), within).await;
+
+        for (node, status) in self.cluster.status(within).await {
+            let cannot_tell = |why: &str| {
                 let node = self.core().name_of(node);
                 Problem::uncovered(format!(
                     "another uniqueKey needs an empty index, and {node} cannot tell: {why}"
                 ))
-            })?;
+            };
+            let status = status.map_err(|why| cannot_tell(&why))?;
             let is_added = |of: &&IndexStatus| of.source == <AddedDocuments as Source>::Vnode::SERVICE;
-            let mut added = status.iter().filter(is_added).filter(|of| indexes.contains(&of.index));
 
-            if let Some(filled) = added.find(|of| of.documents > 0) {
-                let why = format!(
-                    "the documents of the index {} are identified by {:?}. For another uniqueKey, delete them first, \
-                     or load them into a new index",
-                    filled.index, present.unique_key
-                );
-                return Err(Problem::conflict("index-in-use", why));
+            for added in status.iter().filter(is_added).filter(|of| indexes.contains(&of.index)) {
+                if added.documents > 0 {
+                    let why = format!(
+                        "the documents of the index {} are identified by {:?}. For another uniqueKey, delete them \
+                         first, or load them into a new index",
+                        added.index, present.unique_key
+                    );
+                    return Err(Problem::conflict("index-in-use", why));
+                }
+                if added.partitions_ready < added.partitions {
+                    return Err(cannot_tell("it is still building the index"));
+                }
             }
         }
         Ok(())
