@@ -1,6 +1,9 @@
 //! Solr's interface on a real node. The expected values are those of Solr 9.10;
 //! `tests/drills/beside_solr.py` compares more.
 
+mod definitions;
+mod files;
+
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::{PATIENCE, wait_until, waited_for_within};
 use serde_json::{Value, json};
@@ -108,6 +111,21 @@ fn searches_are_answered_as_by_solr() {
         ids.into_iter()
             .chain(parts)
             .for_each(|(form, expected)| assert_eq!(select(node, &form), expected, "{form}"));
+    });
+}
+
+#[test]
+fn the_limit_of_a_page_is_for_its_results_and_not_for_the_request() {
+    with_shop(|node| {
+        let documents: Value = (10..10_020).map(|id| json!({ "id": id.to_string() })).collect();
+        assert_eq!(update(node, documents), 200);
+        wait_until("all are found", || select(node, "q=*:*&pick=/response/numFound") == 10_014);
+
+        assert_eq!(select(node, "q=id:1&rows=2147483647"), "1");
+        assert_eq!(select(node, "q=*:*&start=20000"), "");
+        for page in ["rows=1000000", "start=10000&rows=1", "rows=10001&sort=id asc&cursorMark=*"] {
+            assert_eq!(select(node, &format!("q=*:*&{page}&pick=/error/code")), 400, "{page}");
+        }
     });
 }
 
@@ -553,9 +571,13 @@ fn guessed_fields_beyond_the_room_of_a_schema_are_refused_as_such() {
         assert_eq!(node.ask("PUT", "/search/schema/guessing", guessing).status, 204);
         assert_eq!(node.ask("PUT", "/search/index/wide", r#"{"schema": "guessing"}"#).status, 204);
 
-        let fields = (0..100).map(|number| (format!("{number}{}", "x".repeat(1000)), json!(1)));
-        let document = Value::from_iter(fields.chain([("id".to_owned(), json!("1"))]));
-        let answer = node.ask("POST", "/solr/wide/update", &json!([document]).to_string());
+        let add = |numbers: std::ops::Range<usize>| {
+            let fields = numbers.map(|number| (format!("{number}{}", "x".repeat(1000)), json!(1)));
+            let document = Value::from_iter(fields.chain([("id".to_owned(), json!("1"))]));
+            node.ask("POST", "/solr/wide/update", &json!([document]).to_string())
+        };
+        assert_eq!(add(0..300).status, 200);
+        let answer = add(300..600);
         assert!(answer.status == 400 && answer.body.contains("guessed fields"), "{answer:?}");
     });
 }

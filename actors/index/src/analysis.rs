@@ -59,7 +59,9 @@ pub(crate) fn words_with(analyzer: &Analyzer, text: &str, is_used: impl Fn(&&Fil
 /// A word of a pattern as the words of the field are written. It is neither split nor reduced to its stem.
 pub(crate) fn normalised(analyzer: &Analyzer, text: &str) -> String {
     let change = |text: String, filter: &Filter| match filter {
-        Filter::LowerCase | Filter::Fold(_) | Filter::Width => changed(&text, filter).unwrap_or(text),
+        Filter::LowerCase | Filter::Fold(_) | Filter::Width | Filter::Mapping(_) => {
+            changed(&text, filter).unwrap_or(text)
+        }
         _ => text,
     };
     analyzer.filters.iter().fold(text.to_owned(), change)
@@ -168,6 +170,7 @@ fn changed(text: &str, filter: &Filter) -> Option<String> {
             .split_once(['\'', '’'])
             .filter(|(article, _)| articles.contains(article))
             .map(|(_, rest)| rest.to_owned()),
+        Filter::Mapping(mapping) => Some(mapping.apply(text)),
         Filter::Trim => Some(text.trim().to_owned()),
         Filter::Width => {
             let narrow = |letter| match letter {
@@ -381,13 +384,15 @@ mod tests {
     fn analysed(parts: &str, text: &str) -> String {
         let part = |(at, part): (usize, &str)| {
             let (name, options) = part.split_once(' ').unwrap_or((part, ""));
-            format!("<{} name='{name}' {options}/>", if at == 0 { "tokenizer" } else { "filter" })
+            let tag = if name == "mapping" { "charFilter" } else { ["tokenizer", "filter"][at.min(1)] };
+            format!("<{tag} name='{name}' {options}/>")
         };
         let parts: String = parts.split(", ").enumerate().map(part).collect();
         let schema = Schema::from_xml(&format!(
             "<schema><fieldType name='s' class='StrField'/><field name='id' type='s'/><field name='t' type='t'/>
              <fieldType name='t' class='TextField'><analyzer>{parts}</analyzer></fieldType>
-             <file name='list'>tv, telly\nnew york => nyc, big apple</file></schema>"
+             <file name='list'>tv, telly\nnew york => nyc, big apple</file><file name='kept'>e-mails</file>
+             <file name='map'>\"\\u00e4\" => \"ae\"\n\"c\" => \"k\"\n\"ch\" => \"\"</file></schema>"
         ));
         let analyzers = schema.unwrap().field("t").unwrap().analyzers.clone().unwrap();
         let shown =
@@ -412,6 +417,11 @@ mod tests {
             ("whitespace, wordDelimiterGraph catenateWords='1'", "Wi-Fi's - SD500", "0WiFi 0Wi 1Fi 2SD 3500"),
             ("whitespace, synonymGraph synonyms='list'", "new york tv", "0nyc 0big 1apple 2tv 2telly"),
             ("standard, cjkWidth, cjkBigram", "東京都 Ａ 都", "0東京 1京都 2A 3都"),
+            ("icu, icuFolding", "Dvořák’s CAFÉ", "0dvorak's 1cafe"),
+            ("standard, mapping mapping='map'", "cäche", "0kaee"),
+            ("whitespace, wordDelimiterGraph protected='kept'", "e-mails e-books", "0e-mails 1e 2books"),
+            ("whitespace, snowballPorter protected='kept'", "e-mails books", "0e-mails 1book"),
+            ("whitespace, delimitedPayload, managedStop, czechStem, apostrophe", "a|2.5 b'c", "0a 1b"),
             ("pathHierarchy", "/a/b", "0/a 0/a/b"),
             ("standard, elision, patternReplace pattern='(a)' replacement='$1x'", "l'ami", "0axmi"),
         ] {

@@ -9,6 +9,8 @@ use ringwork_search::schema::analyzer::{Analyzer, Tokenizer};
 use ringwork_search::schema::{Field, Kind, Schema};
 use ringwork_search::value::text_of;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use tantivy_fst::{Automaton, Regex};
 
 /// The most highlights in one value. Each adds the tags of the request to the answer.
 const HIGHLIGHTS_MAX: usize = 10_000;
@@ -18,6 +20,18 @@ pub(crate) struct SoughtPhrase {
     pub(crate) field: String,
     pub(crate) places: Places,
     pub(crate) slop: u32,
+    /// In place of words that are too many to be listed.
+    pub(crate) pattern: Option<Arc<Regex>>,
+}
+
+impl SoughtPhrase {
+    pub(crate) fn of_pattern(field: &str, pattern: Arc<Regex>) -> Self {
+        Self { field: field.to_owned(), places: Places::new(), slop: 0, pattern: Some(pattern) }
+    }
+}
+
+fn is_match(pattern: &Regex, word: &str) -> bool {
+    pattern.is_match(&word.bytes().fold(pattern.start(), |state, byte| pattern.accept(&state, byte)))
 }
 
 /// Marks the words of one query.
@@ -88,6 +102,12 @@ impl Marker<'_> {
         for sought in
             self.sought_phrases.iter().filter(|sought| !self.details.marks_own_field || sought.field == name)
         {
+            if let Some(pattern) = &sought.pattern {
+                self.deadline.check()?;
+                let matching = all.iter().filter(|word| is_match(pattern, &word.text));
+                found.extend(matching.map(|word| (word.begins, word.ends)));
+            }
+
             let Some(((first_offset, firsts), others)) = sought.places.split_first() else { continue };
             for first in firsts.iter().filter_map(|text| by_text.get(text.as_str())).flatten() {
                 self.deadline.check()?;

@@ -13,7 +13,7 @@ use tantivy::schema::OwnedValue;
 use tantivy::tokenizer::{PreTokenizedString, Token, TokenStream};
 use tantivy::{TantivyDocument, f64_to_u64, i64_to_u64};
 
-const ERROR_MARK: &str = "_yz_err";
+pub(crate) const ERROR_MARK: &str = "_yz_err";
 
 /// A document while its values are added.
 struct Layout<'a> {

@@ -6,7 +6,8 @@
 //! documents as fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `frequencies`
 //! (scores) with `tallies`, `phrase`, `nested`, `in_order` and `excluded` (queries of our own), `columns` (values of
 //! fields), `collect` (the best results), `counts` (facets), `search` (a whole search), `highlight`, `explain` (how a
-//! score comes about), `words` (the words of a field), `deadline` (the time limit), `writer_files` (how merges read).
+//! score comes about), `words` (the words of a field), `deadline` (the time limit), `writer_files` (how merges read),
+//! `field_names` (whether another schema needs a rebuild), `id_ranges` (the documents of a bucket).
 
 mod analysis;
 mod collect;
@@ -16,9 +17,11 @@ mod counts;
 mod deadline;
 mod excluded;
 mod explain;
+mod field_names;
 mod frequencies;
 mod highlight;
 mod id_filter;
+mod id_ranges;
 mod in_order;
 mod layout;
 mod nested;
@@ -31,6 +34,8 @@ mod words;
 mod writer_files;
 
 pub use deadline::TimeIsOver;
+#[doc(hidden)]
+pub use id_ranges::IdRange;
 pub use node_index::{IndexError, NodeIndex};
 pub use search::Reading;
 pub use words::{query_words, words_of};

@@ -2,7 +2,9 @@
 //! caller's notes are stored, which say up to where it has read the vnodes.
 
 use crate::columns::Columns;
+use crate::field_names::FieldNames;
 use crate::id_filter::KnownIds;
+use crate::id_ranges::{self, IdRange};
 use crate::layout;
 use crate::search::Reading;
 use crate::slots::{Assigned, Slots};
@@ -49,23 +51,27 @@ struct Payload {
     schema: String,
     slots: Assigned,
     notes: Notes,
+    /// Earlier releases have not stored them.
+    field_names: Option<FieldNames>,
 }
 
 /// One full-text index on this node.
 pub struct NodeIndex {
+    /// `None` for an index in memory. It comes first, so that the files are closed before the writer is dropped.
+    files: Option<Arc<OpenFiles>>,
     pub(crate) schema: Schema,
     schema_text: String,
     index: Index,
-    /// `None` for an index in memory.
-    files: Option<WriterFiles>,
     pub(crate) reader: IndexReader,
     pub(crate) columns: Arc<Columns>,
     slots: Mutex<Arc<Slots>>,
+    field_names: Mutex<FieldNames>,
     writing: Mutex<Writing>,
     /// A search has failed, perhaps because a file is damaged.
     pub(crate) is_suspect: AtomicBool,
 }
 
+#[derive(Default)]
 struct Writing {
     writer: Option<IndexWriter>,
     known: Option<KnownIds>,
@@ -79,10 +85,30 @@ fn check_files(index: &Index) -> Result<(), IndexError> {
     damaged.map_or(Ok(()), |file| Err(IndexError(format!("{} is damaged", file.display()))))
 }
 
-impl Drop for NodeIndex {
+/// The files of an index, which it hands on when it takes another schema.
+struct OpenFiles(WriterFiles);
+
+impl Drop for OpenFiles {
     fn drop(&mut self) {
-        self.files.iter().for_each(WriterFiles::close);
+        self.0.close();
     }
+}
+
+/// Fails if the documents have fields that the release which has built the index could not search as this one does.
+fn names_of_earlier_release(
+    reader: &IndexReader,
+    slots: &Slots,
+    schema: &Schema,
+) -> Result<FieldNames, IndexError> {
+    if !schema.has_newly_supported_fields() {
+        return Ok(FieldNames::unknown());
+    }
+
+    let names = FieldNames::of_documents(&reader.searcher(), slots.fixed.text)?;
+    let is_whole = names.all(|name| !schema.is_newly_supported(name));
+    is_whole
+        .then_some(names)
+        .ok_or_else(|| IndexError("this release can search more of its fields".to_owned()))
 }
 
 impl NodeIndex {
@@ -123,7 +149,7 @@ impl NodeIndex {
     /// index can be opened again at its last commit.
     #[doc(hidden)]
     pub fn has_lacked_room(&self) -> bool {
-        self.files.as_ref().is_some_and(WriterFiles::has_lacked_room)
+        self.files.as_ref().is_some_and(|files| files.0.has_lacked_room())
     }
 
     /// `searched` is the same index as searches read it.
@@ -136,7 +162,10 @@ impl NodeIndex {
         let schema = Schema::from_xml(schema_text).map_err(|error| IndexError(error.0))?;
         let mut slots = Slots::of(&index.schema(), index.tokenizers())
             .ok_or_else(|| IndexError("another layout".to_owned()))?;
+        let reader: IndexReader = searched.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
+
         let mut notes = Notes::new();
+        let mut field_names = FieldNames::default();
         if let Some(payload) = index.load_metas()?.payload {
             let payload: Payload =
                 serde_json::from_str(&payload).map_err(|error| IndexError(error.to_string()))?;
@@ -145,21 +174,62 @@ impl NodeIndex {
             }
             slots.restore(payload.slots, &schema);
             notes = payload.notes;
+            field_names = match payload.field_names {
+                Some(names) => names,
+                None => names_of_earlier_release(&reader, &slots, &schema)?,
+            };
         }
-        let reader = searched.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        let writing = Writing { writer: None, known: None, is_dirty: false, notes: notes.clone() };
+
+        let writing = Writing { notes: notes.clone(), ..Writing::default() };
         let opened = Self {
             schema,
             schema_text: schema_text.to_owned(),
             index,
-            files,
+            files: files.map(|files| Arc::new(OpenFiles(files))),
             reader,
+            field_names: Mutex::new(field_names),
             columns: Arc::default(),
             slots: Mutex::new(Arc::new(slots)),
             writing: Mutex::new(writing),
             is_suspect: AtomicBool::new(false),
         };
         Ok((opened, notes))
+    }
+
+    /// The same index under another schema, if that would have made the same of all documents so far. This one can
+    /// then still be searched, but must not be changed any more.
+    #[doc(hidden)]
+    pub fn with_schema(&self, schema_text: &str) -> Option<Self> {
+        let schema = Schema::from_xml(schema_text).ok()?;
+        let field_names = self.field_names().clone();
+        let slots = self.slots();
+
+        // A slot keeps its type, also if the documents that have used it are gone.
+        let is_alike = |name: &str| self.schema.indexes_alike(&schema, name);
+        let may_be_marked = !field_names.all(|name| name != "_yz_id");
+        let is_mark_alike = !may_be_marked || is_alike(layout::ERROR_MARK);
+        if !is_mark_alike || !field_names.all(is_alike) || !slots.assigned().names().all(is_alike) {
+            return None;
+        }
+
+        // The next commit stores the schema.
+        let writing = Writing { is_dirty: true, ..std::mem::take(&mut *self.writing()) };
+        Some(Self {
+            files: self.files.clone(),
+            schema,
+            schema_text: schema_text.to_owned(),
+            index: self.index.clone(),
+            reader: self.reader.clone(),
+            columns: self.columns.clone(),
+            slots: Mutex::new(slots),
+            field_names: Mutex::new(field_names),
+            writing: Mutex::new(writing),
+            is_suspect: AtomicBool::new(self.is_suspect.load(Ordering::Relaxed)),
+        })
+    }
+
+    fn field_names(&self) -> MutexGuard<'_, FieldNames> {
+        self.field_names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The schema for which the index was made.
@@ -233,6 +303,8 @@ impl NodeIndex {
         text: &str,
     ) -> Result<TantivyDocument, IndexError> {
         let fields: Fields = serde_json::from_str(text).map_err(|error| IndexError(error.to_string()))?;
+        self.field_names().note(&fields);
+
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let mut document = layout::document(&self.schema, &mut slots, &fields);
         document.add_text(slots.fixed.id, id);
@@ -266,6 +338,16 @@ impl NodeIndex {
         Ok(())
     }
 
+    /// Removes the documents whose ids are in these ranges.
+    #[doc(hidden)]
+    pub fn remove_ranges(&self, ranges: &[IdRange]) -> Result<(), IndexError> {
+        let query = id_ranges::query(self.slots().fixed.id, ranges);
+        let mut writing = self.writing();
+        self.writer(&mut writing)?.delete_query(query)?;
+        writing.is_dirty = true;
+        Ok(())
+    }
+
     fn delete(&self, term: Term) -> Result<(), IndexError> {
         let mut writing = self.writing();
         self.writer(&mut writing)?.delete_term(term);
@@ -283,6 +365,7 @@ impl NodeIndex {
             schema: self.schema_text.clone(),
             slots: self.slots().assigned().clone(),
             notes: notes.clone(),
+            field_names: Some(self.field_names().clone()),
         };
         let payload = serde_json::to_string(&payload).map_err(|error| IndexError(error.to_string()))?;
         let mut prepared = self.writer(&mut writing)?.prepare_commit()?;
@@ -301,7 +384,7 @@ impl NodeIndex {
     /// Lets searches use the parts that merges have made. Until then the old ones keep their disk space and memory.
     fn follow_merges(&self) -> Result<(), IndexError> {
         // The list of parts is stored with all slots, and takes too long to parse for every commit without changes.
-        if self.files.as_ref().is_some_and(|files| !files.take_changed()) {
+        if self.files.as_ref().is_some_and(|files| !files.0.take_changed()) {
             return Ok(());
         }
 
@@ -415,6 +498,60 @@ mod tests {
 
         std::fs::remove_file(directory.path().join("meta.json")).unwrap();
         assert_eq!(searched_parts(), 1);
+    }
+
+    #[test]
+    fn another_schema_needs_a_rebuild_only_if_it_concerns_a_field_of_the_documents() {
+        let with = |element: &str| DEFAULT_XML.replace("</fields>", &format!("{element}</fields>"));
+        let directory = tempfile::tempdir().unwrap();
+        let (index, notes) = NodeIndex::open(Some(directory.path()), DEFAULT_XML).unwrap();
+        index.put("a", Partition(0), &[r#"{"title": "ring"}"#]).unwrap();
+
+        assert!(index.with_schema(&with(r#"<field name="title" type="string"/>"#)).is_none());
+        assert!(index.with_schema(&with(r#"<copyField source="title" dest="title_s"/>"#)).is_none());
+
+        let with_year = with(r#"<field name="year" type="long"/>"#);
+        let next = index.with_schema(&with_year).unwrap();
+        drop(index);
+        next.put("b", Partition(0), &[r#"{"year": 1999}"#]).unwrap();
+        next.commit(&notes).unwrap();
+        drop(next);
+
+        let (reopened, _) = NodeIndex::open(Some(directory.path()), &with_year).unwrap();
+        assert_eq!(reopened.size().0, 2);
+        assert!(reopened.with_schema(DEFAULT_XML).is_none());
+    }
+
+    #[test]
+    fn an_index_with_too_many_field_names_takes_no_other_schema() {
+        let (index, _) = NodeIndex::open(None, DEFAULT_XML).unwrap();
+        assert!(index.with_schema(DEFAULT_XML).is_some());
+
+        let (index, _) = NodeIndex::open(None, DEFAULT_XML).unwrap();
+        let fields = Fields::from_iter((0..200).map(|number| (format!("{number:01000}"), 1.into())));
+        index.put("a", Partition(0), &[&serde_json::to_string(&fields).unwrap()]).unwrap();
+        assert!(index.with_schema(DEFAULT_XML).is_none());
+    }
+
+    #[test]
+    fn an_index_of_an_earlier_release_is_rebuilt_if_that_could_not_search_its_fields() {
+        let thai = r#"<fieldType name="thai" class="solr.TextField"><analyzer><tokenizer name="thai"/></analyzer>
+            </fieldType><field name="name" type="thai"/></fields>"#;
+        let schema = DEFAULT_XML.replace("</fields>", thai);
+
+        for (document, documents_left) in [(r#"{"title": "a"}"#, 1), (r#"{"name": "a"}"#, 0)] {
+            let directory = tempfile::tempdir().unwrap();
+            let (index, notes) = NodeIndex::open(Some(directory.path()), &schema).unwrap();
+            index.put("a", Partition(0), &[document]).unwrap();
+            index.commit(&notes).unwrap();
+            drop(index);
+
+            let list = directory.path().join("meta.json");
+            std::fs::write(&list, std::fs::read_to_string(&list).unwrap().replace("field_names", "unused"))
+                .unwrap();
+            let (reopened, _) = NodeIndex::open(Some(directory.path()), &schema).unwrap();
+            assert_eq!(reopened.size().0, documents_left, "{document}");
+        }
     }
 
     #[test]

@@ -4,9 +4,11 @@ use crate::collect::{Best, Collected, Ranked};
 use crate::compile::{Compiled, Compiler, Scope, constant, failed, wrong};
 use crate::counts::value_of;
 use crate::deadline::{Deadline, TimeIsOver};
+use crate::excluded::Excluded;
 use crate::explain;
 use crate::frequencies::Frequencies;
 use crate::highlight::Marker;
+use crate::id_ranges::{self, IdRange};
 use crate::node_index::NodeIndex;
 use crate::slots::{Slot, SlotKind, Slots, whole};
 use crate::words::{self, WordCounter};
@@ -35,12 +37,19 @@ pub struct Reading {
     index: Arc<NodeIndex>,
     searcher: Searcher,
     slots: Arc<Slots>,
+    hidden: Option<Arc<[IdRange]>>,
 }
 
 impl Reading {
     /// The index as it is now.
     pub fn of(index: &Arc<NodeIndex>) -> Self {
-        Self { index: index.clone(), searcher: index.reader.searcher(), slots: index.slots() }
+        Self { index: index.clone(), searcher: index.reader.searcher(), slots: index.slots(), hidden: None }
+    }
+
+    /// The same without the documents whose ids are in these ranges. Their words still count for scores.
+    #[doc(hidden)]
+    pub fn without(self, hidden: &Arc<[IdRange]>) -> Self {
+        Self { hidden: (!hidden.is_empty()).then(|| hidden.clone()), ..self }
     }
 
     pub(crate) fn compile(&self, query: &str) -> Result<Compiled, SearchFailure> {
@@ -136,7 +145,7 @@ impl<'a> Run<'a> {
         search.partitions.iter().for_each(|Partition(number)| partitions[usize::from(*number)] = true);
         let (partitions, deadline) = (has_others.then(|| Arc::new(partitions)), Deadline::new(time_is_over));
 
-        let Reading { index, searcher, slots } = reading;
+        let Reading { index, searcher, slots, .. } = reading;
         let (schema, given) = (&index.schema, search.statistics.as_ref());
         let default_field = search.default_field.clone().or(schema.default_field.clone());
         let compiler = Compiler {
@@ -274,10 +283,14 @@ impl<'a> Run<'a> {
             deadline,
         });
 
-        if search.filters.is_empty() {
+        if search.filters.is_empty() && self.reading.hidden.is_none() {
             return Ok((query, marker));
         }
         let mut all = vec![(Occur::Must, query)];
+        if let Some(hidden) = &self.reading.hidden {
+            let hidden = id_ranges::query(self.reading.slots.fixed.id, hidden);
+            all.push((Occur::MustNot, Box::new(Excluded(hidden))));
+        }
         for filter in &search.filters {
             all.push((Occur::Must, constant(compiler.compile(filter)?, 0.0)));
         }
@@ -346,7 +359,7 @@ impl<'a> Run<'a> {
         let Some((prefix, words_max)) = wanted.cloned() else { return Ok(counts) };
         counts.retain(|value, _| value.starts_with(&prefix));
         if words_max > 0 && (slot.kind == SlotKind::Word || prefix.is_empty()) {
-            let counter = WordCounter { partitions: None, count_max: 1, ..self.word_counter(slot) };
+            let counter = WordCounter { partitions: None, count_max: 1, ..self.word_counter(slot)? };
             let all = counter.first(&Words { fields: Vec::new(), prefix, words_max })?;
             all.into_keys().for_each(|word| _ = counts.entry(value_of(word, kind)).or_default());
         }
@@ -366,13 +379,14 @@ impl<'a> Run<'a> {
                 return wrong(format!("{} has no words; facet.field counts its values", shown(name)));
             }
 
+            let counter = self.word_counter(&slot)?;
             if similar.is_empty() {
-                all.push(self.word_counter(&slot).first(wanted)?);
+                all.push(counter.first(wanted)?);
             }
             for (word, edits) in similar {
                 all.push(words::similar(
                     &self.compiler.frequencies,
-                    &slot,
+                    &counter,
                     (word, *edits),
                     wanted.words_max,
                 )?);
@@ -381,15 +395,18 @@ impl<'a> Run<'a> {
         Ok(all)
     }
 
-    fn word_counter<'b>(&'b self, slot: &'b Slot) -> WordCounter<'b> {
-        WordCounter {
+    fn word_counter<'b>(&'b self, slot: &'b Slot) -> Result<WordCounter<'b>, SearchFailure> {
+        let Reading { searcher, slots, hidden, .. } = self.reading;
+        let hidden = hidden.as_ref().map(|hidden| id_ranges::documents(searcher, slots.fixed.id, hidden));
+        Ok(WordCounter {
+            hidden: hidden.transpose().map_err(failed)?.unwrap_or_default(),
             searcher: &self.reading.searcher,
             columns: &self.compiler.columns,
             slot,
             partitions: self.partitions.as_ref().map(|all| all.as_slice()),
             count_max: u64::MAX,
             deadline: &self.compiler.deadline,
-        }
+        })
     }
 
     /// Only counts the documents.

@@ -132,6 +132,12 @@ pub(crate) const PARTITION: &str = "partition";
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Assigned(BTreeMap<String, (SlotKind, usize)>);
 
+impl Assigned {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|name| name.strip_suffix('\0').unwrap_or(name))
+    }
+}
+
 /// Which prepared field each field of the documents uses.
 #[derive(Clone)]
 pub(crate) struct Slots {

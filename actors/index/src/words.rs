@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tantivy::postings::SegmentPostings;
 use tantivy::schema::IndexRecordOption;
-use tantivy::{DocSet, Searcher, SegmentReader, TERMINATED};
+use tantivy::{BitSet, DocSet, Searcher, SegmentReader, TERMINATED, Term};
 
 /// The words of a text as a field splits it.
 pub fn words_of(schema: &Schema, field: &str, text: &str) -> DocumentWords {
@@ -55,17 +55,20 @@ pub fn query_words(schema: &Schema, field: &str, text: &str) -> Vec<(String, Ran
 /// The first of the words within some edits of one, each with the number of its documents.
 pub(crate) fn similar(
     frequencies: &Frequencies<'_>,
-    slot: &Slot,
+    counter: &WordCounter<'_>,
     to: (&str, u8),
     words_max: usize,
 ) -> Result<BTreeMap<String, u64>, SearchFailure> {
     let mut counts = BTreeMap::new();
     let (original, edits) = to;
+    let slot = counter.slot;
     for word in similar_words(frequencies.searcher, slot, original, edits, &frequencies.deadline)? {
         if counts.len() == words_max {
             break;
         }
-        let count = frequencies.documents_with(&slot.word(&word))?;
+        let term = slot.word(&word);
+        let count =
+            if counter.hidden.is_empty() { frequencies.documents_with(&term)? } else { counter.of(&term)? };
         counts.extend((count > 0).then_some((word, count)));
     }
     Ok(counts)
@@ -78,6 +81,8 @@ pub(crate) struct WordCounter<'a> {
     pub(crate) slot: &'a Slot,
     /// Whose documents count, by their number; `None` if all do.
     pub(crate) partitions: Option<&'a [bool]>,
+    /// For each part of the index, documents that do not count. It is empty if there are none.
+    pub(crate) hidden: Vec<BitSet>,
     /// In each part of the index, counting a word may end at this number.
     pub(crate) count_max: u64,
     pub(crate) deadline: &'a Deadline,
@@ -90,13 +95,13 @@ impl WordCounter<'_> {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         let prefix = format!("{}{}", self.slot.prefix, wanted.prefix);
 
-        for part in self.searcher.segment_readers() {
+        for (number, part) in self.searcher.segment_readers().iter().enumerate() {
             let index = part.inverted_index(self.slot.field).map_err(failed)?;
             let mut words = index.terms().range().ge(&prefix).into_stream().map_err(failed)?;
             let mut found = 0;
             while found < most && words.advance() && words.key().starts_with(prefix.as_bytes()) {
                 let documents = index.read_postings_from_terminfo(words.value(), IndexRecordOption::Basic);
-                let count = self.count(part, documents.map_err(failed)?)?;
+                let count = self.count(part, self.hidden.get(number), documents.map_err(failed)?)?;
                 if count > 0 {
                     *counts.entry(self.word(words.key())).or_default() += count;
                     found += 1;
@@ -115,6 +120,15 @@ impl WordCounter<'_> {
         Ok(counts)
     }
 
+    fn of(&self, term: &Term) -> Result<u64, SearchFailure> {
+        let of_part = |(number, part): (usize, &SegmentReader)| {
+            let index = part.inverted_index(term.field()).map_err(failed)?;
+            let documents = index.read_postings(term, IndexRecordOption::Basic).map_err(failed)?;
+            documents.map_or(Ok(0), |documents| self.count(part, self.hidden.get(number), documents))
+        };
+        self.searcher.segment_readers().iter().enumerate().map(of_part).sum()
+    }
+
     fn word(&self, key: &[u8]) -> String {
         match (self.slot.kind, <[u8; 8]>::try_from(key)) {
             (SlotKind::Long | SlotKind::Double, Ok(bytes)) if !self.slot.is_shared() => {
@@ -124,9 +138,14 @@ impl WordCounter<'_> {
         }
     }
 
-    fn count(&self, part: &SegmentReader, mut documents: SegmentPostings) -> Result<u64, SearchFailure> {
+    fn count(
+        &self,
+        part: &SegmentReader,
+        hidden: Option<&BitSet>,
+        mut documents: SegmentPostings,
+    ) -> Result<u64, SearchFailure> {
         self.deadline.check()?;
-        if self.partitions.is_none() && !part.has_deletes() {
+        if self.partitions.is_none() && hidden.is_none() && !part.has_deletes() {
             return Ok(documents.doc_freq().into());
         }
 
@@ -135,7 +154,8 @@ impl WordCounter<'_> {
             let document = documents.doc();
             let is_in = |all: &[bool]| all.get(of_part.partitions.get_val(document) as usize) == Some(&true);
             let is_there = part.alive_bitset().is_none_or(|alive| alive.is_alive(document));
-            count += u64::from(is_there && self.partitions.is_none_or(is_in));
+            let is_shown = hidden.is_none_or(|hidden| !hidden.contains(document));
+            count += u64::from(is_there && is_shown && self.partitions.is_none_or(is_in));
             documents.advance();
         }
         Ok(count)

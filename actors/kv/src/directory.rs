@@ -8,6 +8,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod links;
+pub(crate) mod searched;
 
 #[doc(hidden)]
 pub use links::kept_from_links;

@@ -27,6 +27,7 @@ pub mod index;
 pub mod internal {
     pub use crate::directory::copies::{needing_all_replicas, own_n_vals};
     pub use crate::directory::links::{meaning, objection, replacement, rules_for_siblings};
+    pub use crate::directory::searched::{SearchedPrefixes, searched_prefixes};
 }
 pub mod keys;
 pub mod kv;

@@ -2,7 +2,7 @@
 //! progress (`/search/status`).
 
 use super::SearchNode;
-use super::schema_text::{UPLOAD_BYTES_MAX, compacted};
+use super::schema_text::{UPLOAD_BYTES_MAX, compacted, has_includes};
 use super::solr::directory_problem;
 use super::sources::{AddedDocuments, MESSAGES_INDEX, Source};
 use crate::{SearchFuture, searching};
@@ -12,7 +12,10 @@ use futures_util::future::join_all;
 use input::Query;
 use ringwork_cluster::cluster::administration::AdministrationRefusal;
 use ringwork_cluster::context::metadata::{catch_up, change};
+use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::{At, Metadata};
+use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::features::LARGE_SCHEMAS;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::replication::directory::Directory;
 use ringwork_http::front::access::Caller;
@@ -23,6 +26,7 @@ use ringwork_kv::directory::search_indexes;
 use ringwork_platform::locks::locked;
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::items::key;
+use ringwork_search::limits::SCHEMA_BYTES_MAX;
 use ringwork_search::request::IndexStatus;
 use ringwork_search::schema::{DEFAULT_NAME, Kind, Schema, SchemaError};
 use ringwork_server::modules::Needed;
@@ -108,6 +112,29 @@ pub(super) async fn changed<T: Send + 'static>(
         (_, Err(refusal)) => Err(Problem::administration(refusal)),
         (Some(Ok(made)), Ok(_)) => Ok(made),
         (None, Ok(_)) => Err(Problem::starting()),
+    }
+}
+
+/// Nodes of earlier releases cannot read a schema that is stored compressed.
+#[derive(Clone, Copy)]
+pub(super) struct SchemaRoom {
+    can_compress: bool,
+}
+
+impl SchemaRoom {
+    pub(super) async fn of(search: &SearchNode) -> Self {
+        let deadline = search.core().clock.moment() + search.app.request_timeout;
+        Self { can_compress: is_supported(search.core(), LARGE_SCHEMAS, deadline).await }
+    }
+
+    pub(super) fn check(self, text: &str) -> Result<(), SchemaError> {
+        if self.can_compress || text.len() <= SCHEMA_BYTES_MAX {
+            return Ok(());
+        }
+        let bytes = text.len();
+        Err(SchemaError(format!(
+            "the schema has {bytes} bytes, and more than {SCHEMA_BYTES_MAX} need all nodes to be upgraded"
+        )))
     }
 }
 
@@ -292,6 +319,12 @@ impl SearchNode {
             }
             let text = String::from_utf8(xml.to_vec())
                 .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
+            if has_includes(&text) {
+                let why = format!(
+                    "the schema includes other files; store it with '{PROGRAM} search schema put', which reads them"
+                );
+                return Err(Problem::bad_request("bad-index", why));
+            }
             let text = compacted(text);
             let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
 
@@ -304,7 +337,9 @@ impl SearchNode {
             }
 
             self.check_unique_key(&self.core().metadata.current(), &users, &name, &text).await?;
+            let room = SchemaRoom::of(self).await;
             changed(self, move |metadata, at| {
+                room.check(&text)?;
                 directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
             })
             .await

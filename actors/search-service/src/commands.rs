@@ -3,20 +3,23 @@
 
 mod add;
 pub(crate) mod files;
+mod schema_put;
+mod table_options;
 
-use super::schema_text::{UPLOAD_BYTES_MAX, with_files};
+pub(crate) use table_options::CommandLine;
+
 use awc::http::Method;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
 };
-use ringwork_server::command::source;
 use ringwork_server::command::table::{Align, Table, bytes};
 use serde_json::{Value, json};
 use std::io::Write;
-use std::path::{Component, Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
+use table_options::TableOptions;
 
 /// How long creating an index can take, with some time for the answer.
 const CREATE_WITHIN: Duration = Duration::from_secs(50);
@@ -36,6 +39,7 @@ same id is replaced.
 
 Examples:
   ringwork search add books books.csv
+  ringwork search add books prices.csv --skip-lines 2 --decimal-separator comma --date-order dmy
   echo '{\"id\": \"1\", \"title\": \"Actors in Rust\"}' | ringwork search add books -";
 
 /// Arguments of `ringwork search`.
@@ -165,7 +169,7 @@ pub enum SchemaCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Store a schema, with the word lists in its directory. Indexes that use it are rebuilt.
+    /// Store a schema, with the files that it includes and the word lists in its directory.
     #[command(after_help = "Example:\n  ringwork search schema put library library.xml")]
     Put {
         /// The schema.
@@ -203,9 +207,13 @@ fn warning_in(answer: &Value) -> Option<String> {
 
 /// Runs a verb.
 pub async fn run(arguments: SearchArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    match arguments.command {
+    run_line(CommandLine { arguments, table: TableOptions::default() }, output).await
+}
+
+pub(crate) async fn run_line(line: CommandLine, output: &mut dyn Write) -> Result<(), CliError> {
+    match line.arguments.command {
         SearchCommand::Query(arguments) => query(arguments, output).await,
-        SearchCommand::Add(arguments) => add::run(arguments, output).await,
+        SearchCommand::Add(arguments) => add::run(arguments, &line.table, output).await,
         SearchCommand::Delete(DeleteArguments { index, ids, query, node }) => {
             let command = query
                 .map_or_else(|| json!({ "delete": ids }), |query| json!({ "delete": { "query": query } }));
@@ -308,34 +316,7 @@ async fn schemas(command: SchemaCommand, output: &mut dyn Write) -> Result<(), C
             }
             output.write_all(&answer.body).map_err(CliError::writing)
         }
-        SchemaCommand::Put { name, file, node } => {
-            let read = |file: &Path| source::read_text(file, UPLOAD_BYTES_MAX as u64);
-            let beside = |name: &str| {
-                let is_within = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-                read(&file.parent().filter(|_| is_within && name != source::STANDARD_INPUT)?.join(name)).ok()
-            };
-            let (text, left_out) = with_files(&read(&file)?, beside);
-
-            let (client, path) = (node.client()?, path(&name) + "?report=true");
-            let headers = [("content-type", "application/xml")];
-            let mut report = checked(
-                &client,
-                client.request_with(Method::PUT, &path, &headers, Some(text.into())).await?,
-            )?;
-
-            if let Some(notes) = report["notes"].as_array_mut().filter(|_| !left_out.is_empty()) {
-                notes.push(Value::from(format!(
-                    "the schema has no room for these lists, so built-in ones are used where they exist. If you have \
-                     edited one, move it out of lang/: {}",
-                    left_out.join(", ")
-                )));
-            }
-            if node.json {
-                return write_line(output, &json_line(&report));
-            }
-            let mut notes = report["notes"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            notes.try_for_each(|note| write_line(output, &format!("note: {}", printable(note))))
-        }
+        SchemaCommand::Put { name, file, node } => schema_put::run(&name, &file, &node, output).await,
         SchemaCommand::Delete { name, node } => {
             node.client()?.ask(Method::DELETE, &path(&name), &[], None).await.map(drop)
         }

@@ -2,11 +2,15 @@
 //! follows their changes, and makes them searchable several times per second. An index that is lost is rebuilt.
 //! `ringwork-search` selects the vnodes that feed an index.
 
+mod attachments;
 mod attempt;
 mod follower;
 mod spare_inodes;
 
-use super::sources::{AddedDocuments, Messages, Objects, Source};
+pub(super) use attachments::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations};
+
+use super::sources::{AddedDocuments, Messages, Objects, Source, Wanted, id_ranges};
+use attachments::{Attachments, View};
 use attempt::Attempt;
 use follower::Follower;
 use ringwork_cluster::context::node_calls::Answer as NodeAnswer;
@@ -26,6 +30,7 @@ use ringwork_search::request::{
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -51,54 +56,128 @@ pub(super) struct OpenIndex {
     /// Whether it has the current schema. An older version serves searches until the current one has all documents.
     pub(super) is_current: bool,
     pub(super) index: Arc<NodeIndex>,
+    /// Where its files are; `None` in memory.
+    directory: Option<PathBuf>,
     /// For each vnode, the id of the feed whose documents have all been read.
     pub(super) read: BTreeMap<Partition, u64>,
     /// The partitions whose documents the index can contain.
     pub(super) partitions: BTreeSet<Partition>,
-    /// The partitions whose documents are all in the index.
+    /// The partitions whose documents are all in the index, apart from those of buckets that are being attached.
     pub(super) ready: BTreeSet<Partition>,
+    /// For how many of these partitions buckets remain to be read.
+    partitions_attaching: usize,
+    /// `Some` for a source with buckets.
+    attachments: Option<Attachments>,
+    /// What its last commit can answer for.
+    views: Vec<View>,
     /// When it has last got a change.
     pub(super) changed_at: Moment,
 }
 
 /// The commit note that distinguishes successive indexes with the same name.
 const INCARNATION: &str = "incarnation";
+/// The commit note with the [`Attachments`].
+const ATTACHMENTS: &str = "attachments";
 
 impl OpenIndex {
-    /// Wraps an index, given the notes of its last commit. Empties it if the notes belong to an earlier incarnation.
-    pub(super) fn new(
-        index: NodeIndex,
-        mut notes: Notes,
-        incarnation: u64,
+    /// Wraps an index, given the notes of its last commit. Empties it if the notes belong to an earlier index.
+    fn new(
+        (index, mut notes): (NodeIndex, Notes),
+        directory: Option<PathBuf>,
+        wanted: &Wanted,
         size: RingSize,
     ) -> Result<Self, IndexError> {
-        if notes.remove(INCARNATION).is_some_and(|of| of != incarnation.to_string()) {
-            size.partitions().try_for_each(|partition| index.remove_partition(partition))?;
-            notes.clear();
-        }
-        let note = |(partition, feed): (String, String)| {
+        let note = |(partition, feed): (&String, &String)| {
             Some((Partition(partition.parse().ok()?), feed.parse().ok()?))
         };
-        let read = notes.into_iter().filter_map(note).collect();
-        // The index may have documents of any partition, because this node may have held other partitions before.
-        let partitions = size.partitions().collect();
-        let (is_current, ready) = (true, BTreeSet::new());
-        Ok(Self {
-            incarnation,
-            is_current,
+        let mut read: BTreeMap<Partition, u64> = notes.iter().filter_map(note).collect();
+
+        let created = wanted.selection.as_ref().map(|selection| selection.created);
+        let stored =
+            notes.get(ATTACHMENTS).and_then(|note| Attachments::from_note(note, read.keys().copied()));
+        let stored = stored.filter(|stored| Some(stored.selection.created) == created);
+        if stored.is_none()
+            && notes.remove(INCARNATION).is_some_and(|of| of != wanted.incarnation.to_string())
+        {
+            size.partitions().try_for_each(|partition| index.remove_partition(partition))?;
+            read.clear();
+        }
+
+        let attachments =
+            stored.or_else(|| Some(Attachments::new(wanted.incarnation, wanted.selection.clone()?)));
+        let mut open = Self {
+            incarnation: attachments.as_ref().map_or(wanted.incarnation, |it| it.incarnation),
+            is_current: true,
             index: Arc::new(index),
+            directory,
             read,
-            partitions,
-            ready,
+            // The index may have documents of any partition, because this node may have held other partitions before.
+            partitions: size.partitions().collect(),
+            ready: BTreeSet::new(),
+            partitions_attaching: 0,
+            attachments,
+            views: Vec::new(),
             changed_at: Moment::ZERO,
-        })
+        };
+        open.publish_views();
+        Ok(open)
+    }
+
+    /// Whether it is of the wanted index, perhaps with another schema or other buckets.
+    fn is_of(&self, wanted: &Wanted) -> bool {
+        match (&self.attachments, &wanted.selection) {
+            (Some(own), Some(selection)) => own.selection.created == selection.created,
+            _ => self.incarnation == wanted.incarnation,
+        }
+    }
+
+    /// Attaches and detaches buckets. Returns whether any have changed.
+    fn select(&mut self, wanted: &Wanted, now: Moment) -> Result<bool, IndexError> {
+        let Some((own, selection)) = self.attachments.as_mut().zip(wanted.selection.as_ref()) else {
+            return Ok(false);
+        };
+        if own.incarnation == wanted.incarnation && own.selection == *selection {
+            return Ok(false);
+        }
+
+        let detached = own.change((wanted.incarnation, selection), self.read.keys().copied(), now);
+        self.incarnation = wanted.incarnation;
+
+        // Until the next commit, searches would still find what is detached, and a new view would lack documents.
+        if !detached.is_empty() {
+            self.views.clear();
+            self.index.remove_ranges(&id_ranges(&detached))?;
+        }
+        let views = own.views().into_iter();
+        self.views = views.filter(|view| self.view(view.incarnation).is_some()).collect();
+        Ok(true)
+    }
+
+    fn view(&self, incarnation: u64) -> Option<&View> {
+        self.views.iter().find(|view| view.incarnation == incarnation)
+    }
+
+    /// To be called when all changes are committed.
+    fn publish_views(&mut self) {
+        let whole = || vec![View::whole(self.incarnation)];
+        self.views = self.attachments.as_ref().map_or_else(whole, Attachments::views);
     }
 
     /// The state to store with a commit, for use after a restart.
     pub(super) fn notes(&self) -> Notes {
+        // An earlier release would take an index that is reading buckets for complete, so it is made to rebuild it.
+        let is_settled = self.attachments.as_ref().is_none_or(Attachments::is_settled);
+        let incarnation = if is_settled { self.incarnation.to_string() } else { "none".to_owned() };
+
         let read = self.read.iter().map(|(partition, feed)| (partition.0.to_string(), feed.to_string()));
-        read.chain([(INCARNATION.to_owned(), self.incarnation.to_string())]).collect()
+        let attachments = self.attachments.iter().map(|it| (ATTACHMENTS.to_owned(), it.to_note()));
+        read.chain(attachments).chain([(INCARNATION.to_owned(), incarnation)]).collect()
     }
+}
+
+/// The versions of an index.
+fn versions_of(name: &str) -> RangeInclusive<Version> {
+    (name.to_owned(), 0)..=(name.to_owned(), u64::MAX)
 }
 
 /// The indexes of one source by their names.
@@ -143,16 +222,33 @@ impl Indexes {
         let able = |open: &OpenIndex| -> Vec<Partition> {
             search.partitions.iter().copied().filter(|of| open.ready.contains(of)).collect()
         };
-        let (able, _, open) = all
-            .range((search.index.clone(), 0)..=(search.index.clone(), u64::MAX))
-            .filter(|(_, open)| open.incarnation == search.incarnation)
-            .map(|(_, open)| (able(open), open.is_current, open))
-            .max_by_key(|(able, is_current, _)| (able.len(), *is_current))?;
+        let (able, open, view) = all
+            .range(versions_of(&search.index))
+            .filter_map(|(_, open)| Some((able(open), open, open.view(search.incarnation)?)))
+            .max_by_key(|(able, open, _)| (able.len(), open.is_current))?;
         // Take the snapshot under the lock, so that it contains all ready partitions.
-        Some((Reading::of(&open.index), able, open.partitions.len()))
+        Some((Reading::of(&open.index).without(&view.hidden), able, open.partitions.len()))
+    }
+
+    /// Whether a search asks for the index as it was before its first bucket.
+    fn has_nothing_for(&self, search: &Search) -> bool {
+        let all = self.all();
+        let mut views =
+            all.range(versions_of(&search.index)).filter_map(|(_, open)| open.view(search.incarnation));
+        views.any(|view| view.is_empty)
+    }
+
+    fn earlier(&self, asked: &AskEarlier, now: Moment) -> Option<EarlierIncarnations> {
+        let all = self.all();
+        let mut versions = all.range(versions_of(&asked.index));
+        versions.find_map(|(_, open)| open.attachments.as_ref()?.answer(asked, &open.views, now))
     }
 
     fn find(&self, mut search: Search, details: &Details, attempt: &Attempt) -> Result<Found, SearchFailure> {
+        if self.has_nothing_for(&search) {
+            return Ok(Found::default());
+        }
+
         let asked = search.partitions.clone();
         let Some((index, able, all)) = self.of(&search).filter(|(_, able, _)| !able.is_empty()) else {
             return Ok(Found { unready: asked, ..Found::default() });
@@ -165,6 +261,10 @@ impl Indexes {
     }
 
     fn count(&self, mut search: Search, attempt: &Attempt) -> Result<Statistics, SearchFailure> {
+        if self.has_nothing_for(&search) {
+            return Ok(Statistics::default());
+        }
+
         let (index, able, all) = self
             .of(&search)
             .ok_or_else(|| SearchFailure::Unavailable("this node does not have the index yet".to_owned()))?;
@@ -175,7 +275,8 @@ impl Indexes {
     fn status(&self, source: &str) -> Vec<IndexStatus> {
         let status = |((name, _), open): (&Version, &OpenIndex)| {
             let (documents, bytes) = open.index.size();
-            let (partitions, partitions_ready) = (open.partitions.len(), open.ready.len());
+            let partitions = open.partitions.len();
+            let partitions_ready = open.ready.len().saturating_sub(open.partitions_attaching);
             let (index, source) = (name.clone(), source.to_owned());
             IndexStatus { index, source, documents, partitions, partitions_ready, bytes }
         };
@@ -271,6 +372,16 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
     let (sources, ring) = (Arc::new(sources), core.ring.clone());
     let weak = Arc::downgrade(&sources);
     let sizes = move || weak.upgrade().map(|all| all.status()).unwrap_or_default();
+
+    let (asked_sources, asked_clock) = (sources.clone(), clock.clone());
+    core.calls.answer(EARLIER_SERVICE, move |question, answer| {
+        let Ok(asked) = codec::decode::<AskEarlier>(&question) else { return };
+        let indexes = asked_sources.indexes.get(asked.source.as_str());
+        let earlier = indexes.and_then(|indexes| indexes.earlier(&asked, asked_clock.moment()));
+        if let Ok(bytes) = codec::encode(&earlier.unwrap_or_default()) {
+            answer(bytes);
+        }
+    });
 
     let handle = Arc::new(move |question: Question, details: Details, answer: NodeAnswer| {
         let reply = |answer: NodeAnswer, answered: &Answer| {

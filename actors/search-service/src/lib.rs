@@ -133,7 +133,9 @@ pub fn register() -> Modules {
                 Module::without_vnodes()
             }
         })
-        .named_command("search", "Finds documents, adds and deletes them, manages indexes", run_command)
+        .named_command("search", "Finds documents, adds and deletes them, manages indexes", async |line| {
+            commands::run_line(line, &mut std::io::stdout()).await
+        })
 }
 
 #[doc(hidden)]

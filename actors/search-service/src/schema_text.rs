@@ -1,18 +1,23 @@
 //! Edits the XML of a schema: writes new elements, leaves out comments, and includes the files that filters name.
 
-use quick_xml::escape::escape;
+mod includes;
+
+pub(super) use includes::{has_includes, with_includes};
+
+use quick_xml::escape::{escape, partial_escape};
 use ringwork_search::document::values_of;
 use ringwork_search::limits::SCHEMA_BYTES_MAX;
+use ringwork_search::schema::stored;
 use ringwork_search::value::{shown, text_of};
 use roxmltree::{Document, Node};
 use serde_json::Value as Json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The size of a schema with its comments.
 pub(super) const UPLOAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The rest is for the fields that are added later.
-const WITH_LANGUAGES_BYTES_MAX: usize = SCHEMA_BYTES_MAX * 3 / 4;
+/// Of a schema's room, this much is filled with lists. The rest is for the fields that are added later.
+const WITH_LISTS_BYTES_MAX: usize = SCHEMA_BYTES_MAX * 3 / 4;
 
 /// A schema without comments and indentation, if it is too large with them.
 pub(super) fn compacted(text: String) -> String {
@@ -30,44 +35,68 @@ pub(super) fn compacted(text: String) -> String {
     short.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// Adds the lists of words that a schema names as `<file>` elements. Returns the names of those that are left out.
-///
-/// Solr's examples name the lists of forty languages, which no schema has room for. Built-in ones stand in for them.
-pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> (String, Vec<String>) {
-    let (whole, taken) = with_some_files(text, &read);
-    if compacted(whole.clone()).len() <= WITH_LANGUAGES_BYTES_MAX {
-        return (whole, Vec::new());
-    }
-
-    let is_of_language = |name: &str| name.starts_with("lang/");
-    let (shorter, _) = with_some_files(text, &|name| read(name).filter(|_| !is_of_language(name)));
-    (shorter, taken.into_iter().filter(|name| is_of_language(name)).collect())
+/// The lists that a schema has no room for.
+#[derive(Default)]
+pub(super) struct LeftOut {
+    /// Those in `lang/`.
+    pub(super) of_languages: Vec<String>,
+    pub(super) largest: Vec<String>,
 }
 
-/// Also returns the names of the lists that it has added.
-fn with_some_files(text: &str, read: &dyn Fn(&str) -> Option<String>) -> (String, Vec<String>) {
+/// Adds the lists of words that a schema names as `<file>` elements.
+///
+/// Solr's examples name the lists of forty languages, which would fill a schema. Built-in ones stand in for them.
+pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> (String, LeftOut) {
     let xml = text.trim_start_matches('\u{feff}').trim_start();
-    let Ok(document) = Document::parse(xml) else { return (text.to_owned(), Vec::new()) };
-    let named = |tag: &'static str| document.descendants().filter(move |node| node.has_tag_name(tag));
+    let mut left_out = LeftOut::default();
+    let Ok(document) = Document::parse(xml) else { return (text.to_owned(), left_out) };
+    let Some(end) = xml[..document.root_element().range().end].rfind("</") else {
+        return (text.to_owned(), left_out);
+    };
 
+    let mut files = file_elements(&document, read);
+    let whole = |files: &BTreeMap<String, String>| match files.is_empty() {
+        true => text.to_owned(),
+        false => [&xml[..end], &String::from_iter(files.values().map(String::as_str)), &xml[end..]].concat(),
+    };
+    if compacted(whole(&files)).len() > WITH_LISTS_BYTES_MAX {
+        left_out
+            .of_languages
+            .extend(files.extract_if(.., |name, _| name.starts_with("lang/")).map(|(name, _)| name));
+    }
+
+    let fits = |text: String| {
+        let text = compacted(text);
+        text.len() <= SCHEMA_BYTES_MAX
+            || stored::packed(&text).is_ok_and(|it| it.len() <= WITH_LISTS_BYTES_MAX)
+    };
+    while !fits(whole(&files))
+        && let Some(largest) = files.keys().max_by_key(|name| files[*name].len()).cloned()
+    {
+        files.remove(&largest);
+        left_out.largest.push(largest);
+    }
+    (whole(&files), left_out)
+}
+
+/// An element for each list that the schema names and does not have, if it can be read.
+fn file_elements(document: &Document<'_>, read: impl Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
+    let named = |tag: &'static str| document.descendants().filter(move |node| node.has_tag_name(tag));
+    let attributes = ["words", "synonyms", "protected", "articles", "mapping"];
     let lists = named("filter")
-        .flat_map(|node| ["words", "synonyms", "protected", "articles"].map(|name| node.attribute(name)));
+        .chain(named("charFilter"))
+        .flat_map(|node| attributes.map(|name| node.attribute(name)));
     let mut names: BTreeSet<&str> =
         lists.flatten().flat_map(|names| names.split(',')).map(str::trim).collect();
     names.retain(|name| !named("file").any(|file| file.attribute("name") == Some(name)));
+
     let file = |name: &str| {
         let content = read(name)?;
         let lines: Vec<&str> =
             content.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).collect();
-        Some(format!("<file name=\"{}\">{}</file>\n", escape(name), escape(lines.join("\n").trim())))
+        Some(format!("<file name=\"{}\">{}</file>\n", escape(name), partial_escape(lines.join("\n").trim())))
     };
-
-    let (names, files): (Vec<_>, String) =
-        names.into_iter().filter_map(|name| Some((name.to_owned(), file(name)?))).unzip();
-    match xml[..document.root_element().range().end].rfind("</").filter(|_| !files.is_empty()) {
-        Some(end) => ([&xml[..end], &files, &xml[end..]].concat(), names),
-        None => (text.to_owned(), Vec::new()),
-    }
+    names.into_iter().filter_map(|name| Some((name.to_owned(), file(name)?))).collect()
 }
 
 /// The element for an object of the Schema API.

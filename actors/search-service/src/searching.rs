@@ -1,8 +1,10 @@
 //! Cluster-wide search. Queries the fewest nodes that together have all documents, and merges their results. If a node
-//! does not answer or is not ready, other nodes are queried for its partitions.
+//! does not answer or is not ready, other nodes are queried for its partitions. While too few nodes have read a
+//! bucket that was attached to an index, the index is searched as it was before.
 
 use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
+use super::indexing::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use ringwork_cluster::context::losses;
@@ -10,7 +12,9 @@ use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::module::vnode::Vnode;
 use ringwork_core::wire::Wire;
+use ringwork_kv::Kv;
 use ringwork_platform::telemetry::Counter;
 use ringwork_platform::time::Moment;
 use ringwork_runtime::node::NodeCore;
@@ -31,6 +35,10 @@ const NODES_AT_A_TIME: usize = 32;
 pub(super) static SEARCHES: Counter = Counter::new();
 /// How long to wait for a node that has just received an index or a partition.
 const READY_WITHIN: Duration = Duration::from_secs(10);
+/// How long searches wait for a bucket that has just been attached, before they go on without it.
+const ATTACHED_WITHIN: Duration = Duration::from_secs(3);
+/// The timeout for asking a node whether it is reading such a bucket.
+const EARLIER_WITHIN: Duration = Duration::from_millis(500);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// Timeout for another node's reply, after which other nodes are queried if possible.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -108,6 +116,7 @@ impl Searcher {
         let needs_scores =
             search.with_scores || search.results_max > 0 && sort.iter().any(|by| by.field.is_none());
         let (mut is_first, mut has_waited) = (true, false);
+        let mut tried = BTreeSet::new();
         loop {
             let (mut asked, mut uncovered) = self.plan(&each, &wanted, &passed_over);
             if asked.len() > 1 || !uncovered.is_empty() || !is_first {
@@ -170,15 +179,64 @@ impl Searcher {
             if now >= ends {
                 return Err(if has_waited { not_ready() } else { SearchFailure::TooSlow });
             }
-            if !self.plan(&each, &wanted, &passed_over).1.is_empty() {
-                if now >= begun + READY_WITHIN {
-                    return Err(not_ready());
-                }
+            let Some(uncovered) = self.plan(&each, &wanted, &passed_over).1.pop() else { continue };
+            if now >= begun + READY_WITHIN {
+                return Err(not_ready());
+            }
+
+            let is_due = now >= begun + ATTACHED_WITHIN.min(Duration::from_millis(search.within_ms / 2));
+            let offered = self.earlier_incarnations(&search, &each, uncovered, &passed_over, is_due).await;
+            let earlier = offered.into_iter().find(|incarnation| tried.insert(*incarnation));
+            passed_over.clear();
+            if earlier.is_none() {
                 tokio::time::sleep(ASK_AGAIN).await;
-                passed_over.clear();
+                tried.clear();
                 has_waited = true;
             }
+
+            // The buckets may also have changed since the search began. Results for other buckets are discarded.
+            let (mut next, all) = self.parts(&search);
+            for next in next.iter_mut().filter(|next| next.source == each[uncovered.0].source) {
+                next.incarnation = earlier.unwrap_or(next.incarnation);
+            }
+            let incarnations = |each: &[Search]| Vec::from_iter(each.iter().map(|search| search.incarnation));
+            if !next.is_empty() && incarnations(&next) != incarnations(&each) {
+                (each, wanted, found, is_first) = (next, all, Found::default(), true);
+            }
         }
+    }
+
+    /// The incarnations with fewer buckets that the nodes of a part offer, because they are still reading the others.
+    /// Unless the search `is_due`, they are left out while the buckets are new.
+    async fn earlier_incarnations(
+        &self,
+        search: &Search,
+        each: &[Search],
+        (source, partition): Part,
+        passed_over: &PassedOver,
+        is_due: bool,
+    ) -> Vec<u64> {
+        let Ok(listed) = self.listed(&search.index) else { return Vec::new() };
+        let is_of_buckets = |name: &str| name == each[source].source && name == Kv::SERVICE;
+        let Some((name, incarnation)) = listed.sources.iter().find(|(name, _)| is_of_buckets(name)) else {
+            return Vec::new();
+        };
+
+        let asked = AskEarlier {
+            source: (*name).to_owned(),
+            index: search.index.clone(),
+            created: listed.index.entry.incarnation,
+            incarnation: *incarnation,
+        };
+        let nodes = passed_over.iter().filter(|(of, _, failed)| (*of, *failed) == (source, partition));
+        let answers = nodes.map(|(_, node, _)| {
+            self.core.ask_node::<_, EarlierIncarnations>(*node, EARLIER_SERVICE, &asked, EARLIER_WITHIN)
+        });
+
+        let answers = join_all(answers).await.into_iter().flatten();
+        let is_late =
+            |answer: &EarlierIncarnations| Duration::from_millis(answer.reading_for_ms) >= ATTACHED_WITHIN;
+        answers.filter(|answer| is_due || is_late(answer)).flat_map(|answer| answer.incarnations).collect()
     }
 
     /// Whether any member runs a module, even one that is down. The data of other modules is not searched.

@@ -23,6 +23,7 @@ mod table;
 mod terms;
 mod update;
 
+pub(super) use update::ASSUMED_SEPARATOR;
 pub use update::read_update;
 pub(super) use update::rows::{Dialect, Rows, separator_of};
 pub(super) use update::xml::declared_encoding;

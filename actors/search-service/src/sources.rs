@@ -2,15 +2,18 @@
 //! converts its items to index entries. `indexing` reads the items.
 
 mod documents;
+mod key_set;
 mod messages;
 mod objects;
 
 pub(super) use documents::AddedDocuments;
+pub(super) use key_set::KeySet;
 pub(super) use messages::{MESSAGES_INDEX, Messages};
-pub(super) use objects::Objects;
+pub(super) use objects::{Objects, id_ranges};
 
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::vnode::Vnode;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,6 +24,18 @@ pub(super) struct Wanted {
     pub(super) schema: String,
     /// Changes whenever a different set of items belongs to the index.
     pub(super) incarnation: u64,
+    /// `Some` if items can be attached to the index, and detached from it.
+    pub(super) selection: Option<Selection>,
+}
+
+/// The keys of the items that belong to an index.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Selection {
+    /// Tells the index apart from earlier ones of the same name.
+    pub(super) created: u64,
+    pub(super) keys: KeySet,
+    /// Those of them that have a document for each sibling.
+    pub(super) with_siblings: KeySet,
 }
 
 /// The representation of an item in an index.

@@ -2,7 +2,7 @@
 //! which changes are allowed.
 
 use crate::limits::NAME_BYTES_MAX;
-use crate::schema::{DEFAULT_NAME, DEFAULT_XML, Schema, SchemaError};
+use crate::schema::{DEFAULT_NAME, DEFAULT_XML, Schema, SchemaError, stored};
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ pub fn index(metadata: &Metadata, name: &str) -> Result<IndexEntry, DirectoryErr
 pub fn schema_text(metadata: &Metadata, name: &str) -> Result<String, DirectoryError> {
     let value = metadata.namespace(&namespace(SCHEMAS)?).and_then(|all| all.value(name));
     match value {
-        Some(value) => Ok(String::from_utf8_lossy(value).into_owned()),
+        Some(value) => Ok(stored::unpacked(value)?),
         None if name == DEFAULT_NAME => Ok(DEFAULT_XML.to_owned()),
         None => Err(DirectoryError::UnknownSchema(name.chars().take(NAME_BYTES_MAX).collect())),
     }
@@ -156,11 +156,11 @@ pub fn forget_deleted(metadata: &mut Metadata, prefix: &str) -> Result<bool, Dir
     Ok(metadata.remove(&namespace(DELETED)?, prefix))
 }
 
-/// Stores a schema. Indexes that use it are built anew from their documents.
+/// Stores a schema. Indexes that use it are rebuilt if the change concerns a field of their documents.
 pub fn put_schema(metadata: &mut Metadata, name: &str, text: &str, at: At) -> Result<(), DirectoryError> {
     check_name(name)?;
     Schema::from_xml(text)?;
-    Ok(metadata.put(&namespace(SCHEMAS)?, name, text.as_bytes().to_vec(), at)?)
+    Ok(metadata.put(&namespace(SCHEMAS)?, name, stored::packed(text)?, at)?)
 }
 
 /// Deletes a schema that no index uses. Returns whether there was one.

@@ -10,8 +10,11 @@ pub const DOCUMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(crate) const DUPLICATES_MAX: usize = 100;
 /// Maximum number of values in a document.
 pub const VALUES_MAX: usize = 10_000;
-/// Maximum size of a schema, as XML. Every node keeps all schemas in memory.
+/// Maximum size of a schema as it is stored. Every node keeps all schemas in memory. Larger XML is compressed.
 pub const SCHEMA_BYTES_MAX: usize = 60 * 1024;
+/// Maximum size of a schema, as XML.
+#[doc(hidden)]
+pub const SCHEMA_TEXT_BYTES_MAX: usize = 512 * 1024;
 /// Maximum size of a query.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of clauses in a query.
@@ -22,7 +25,7 @@ pub const SHORT_PHRASE_WORDS_MAX: usize = 16;
 pub const PHRASE_LOOKUPS_MAX: u64 = 10_000_000;
 /// How deep parentheses can be nested.
 pub const DEPTH_MAX: usize = 32;
-/// Maximum number of terms that a wildcard or a regular expression can stand for.
+/// A wildcard or a regular expression that stands for more terms is searched without a list of them.
 pub const EXPANDED_TERMS_MAX: usize = 10_000;
 /// Maximum number of results before and on a page. A cursor leads further.
 pub const RESULTS_MAX: usize = 10_000;

@@ -2,6 +2,9 @@
 //! as Solr's `schema.xml`; `xml` reads it.
 
 pub mod analyzer;
+mod changes;
+#[doc(hidden)]
+pub mod stored;
 mod xml;
 
 use analyzer::Analyzer;
@@ -100,6 +103,8 @@ pub struct Field {
     pub is_catch_all: bool,
     /// Whether it has one of Solr's point types. Their facets show no values with the count 0.
     pub is_point: bool,
+    /// Whether earlier releases indexed its type in another way, or not at all.
+    is_newly_supported: bool,
 }
 
 /// How the text of a field becomes words.
@@ -334,18 +339,30 @@ mod tests {
     }
 
     #[test]
+    fn filters_cannot_multiply_a_list_without_bound() {
+        let filters = r#"<filter name="stop" words="list"/>"#.repeat(400);
+        let text = format!(
+            r#"<schema><fieldType name="s" class="solr.StrField"/><field name="id" type="s"/>
+               <fieldType name="t" class="solr.TextField"><analyzer>{filters}</analyzer></fieldType>
+               <file name="list">{}</file></schema>"#,
+            "a".repeat(100_000)
+        );
+        assert!(Schema::from_xml(&text).unwrap_err().0.contains("lists and patterns"));
+    }
+
+    #[test]
     fn a_type_that_is_not_supported_matters_only_to_its_fields() {
         let schema = Schema::from_xml(
             r#"<schema><fieldType name="s" class="solr.StrField"/>
                <fieldType name="place" class="solr.LatLonType" subFieldSuffix="_c"/>
-               <fieldType name="parts" class="solr.TextField"><analyzer><tokenizer class="solr.ThaiTokenizerFactory"/>
+               <fieldType name="parts" class="solr.TextField"><analyzer><tokenizer class="my.OwnTokenizerFactory"/>
                </analyzer></fieldType>
                <field name="id" type="s"/><dynamicField name="*_p" type="place"/><dynamicField name="*_n" type="parts"/>
                </schema>"#,
         )
         .unwrap();
         assert!(matches!(kind(&schema, "home_p"), Kind::Unsupported(why) if why.contains("LatLonType")));
-        assert!(matches!(kind(&schema, "a_n"), Kind::Unsupported(why) if why.contains("ThaiTokenizer")));
+        assert!(matches!(kind(&schema, "a_n"), Kind::Unsupported(why) if why.contains("OwnTokenizer")));
         assert_eq!(schema.notes().len(), 2);
     }
 }

@@ -41,6 +41,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "disk-health",
                     "key-lookups",
                     "kv-indexes-and-types",
+                    "large-schemas",
                     "late-messages",
                     "link-checks",
                     "long-object-names",

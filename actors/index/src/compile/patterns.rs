@@ -1,18 +1,24 @@
 //! Wildcards, regular expressions and fuzzy words: each stands for the words of the index that match it.
 
+mod many_words;
+
 use super::{Compiled, Compiler, Named, boosted, constant, failed, wrong};
 use crate::analysis::normalised;
 use crate::deadline::Deadline;
+use crate::highlight::SoughtPhrase;
 use crate::slots::{Slot, SlotKind};
 use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
+use many_words::ManyWords;
 use ringwork_search::limits::EXPANDED_TERMS_MAX;
 use ringwork_search::query::Piece;
 use ringwork_search::request::SearchFailure;
 use ringwork_search::value::shown;
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
-use tantivy::Searcher;
+use std::ops::ControlFlow;
+use std::sync::{Arc, OnceLock};
+use tantivy::postings::TermInfo;
 use tantivy::query::{EmptyQuery, Occur, TermSetQuery};
+use tantivy::{InvertedIndexReader, Searcher};
 use tantivy_fst::{Automaton, Regex};
 
 /// Words that a pattern is compared with before the time is checked.
@@ -174,9 +180,22 @@ impl Compiler<'_> {
             ))
         })?;
 
-        let words = self.accepted(named, &regex)?;
+        let mut words = BTreeSet::new();
+        self.each_accepted(named, &regex, |word| {
+            words.insert(word);
+            if words.len() > EXPANDED_TERMS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
         if words.is_empty() {
             return Ok(Box::new(EmptyQuery));
+        }
+
+        if words.len() > EXPANDED_TERMS_MAX {
+            let pattern = Arc::new(regex);
+            if let Some(sought_phrases) = &mut *self.sought_phrases.borrow_mut() {
+                sought_phrases.push(SoughtPhrase::of_pattern(named.name, pattern.clone()));
+            }
+            let query = ManyWords { slot: named.slot.clone(), pattern, deadline: self.deadline.clone() };
+            return Ok(constant(Box::new(query), 1.0));
         }
         self.mark(named, || (vec![(0, words.iter().cloned().collect())], 0));
         Ok(constant(Box::new(TermSetQuery::new(words.iter().map(|word| named.slot.word(word)))), 1.0))
@@ -192,9 +211,16 @@ impl Compiler<'_> {
             0 => 1.0,
             edits => 1.0 - f32::from(edits) / word.chars().count().min(text.chars().count()).max(1) as f32,
         };
-        let mut words: Vec<_> =
-            self.accepted(named, &near)?.into_iter().map(|word| (similarity(&word), word)).collect();
-        words.sort_by(|one, other| other.0.total_cmp(&one.0));
+        let mut nearest = BTreeSet::new();
+        self.each_accepted(named, &near, |word| {
+            nearest.insert((near.0.eval(&word).to_u8(), word));
+            if nearest.len() > EXPANDED_TERMS_MAX {
+                nearest.pop_last();
+            }
+            ControlFlow::Continue(())
+        })?;
+        let mut words = Vec::from_iter(nearest.into_iter().map(|(_, word)| (similarity(&word), word)));
+        words.sort_by(|one, other| other.0.total_cmp(&one.0).then_with(|| one.1.cmp(&other.1)));
         words.truncate(SIMILAR_WORDS_MAX);
         self.spend(words.len())?;
 
@@ -215,38 +241,55 @@ impl Compiler<'_> {
         Ok(self.several(Occur::Should, parts).unwrap_or_else(|| Box::new(EmptyQuery)))
     }
 
-    /// The words of a field that an automaton accepts.
-    fn accepted<A: Automaton<State: Clone>>(
+    /// Visits the words of a field that an automaton accepts, once for each part of the index that has them.
+    fn each_accepted<A: Automaton<State: Clone>>(
         &self,
         named: &Named<'_>,
         automaton: &A,
-    ) -> Result<BTreeSet<String>, SearchFailure> {
-        let (prefix, mut found) = (named.slot.prefix.as_bytes(), BTreeSet::new());
+        mut visit: impl FnMut(String) -> ControlFlow<()>,
+    ) -> Result<(), SearchFailure> {
         for part in self.frequencies.searcher.segment_readers() {
             let index = part.inverted_index(named.slot.field).map_err(failed)?;
-
-            // A pattern may have to be compared with all words, and match none: the time is checked in between. No word
-            // of UTF-8 has the last byte.
-            let step = if index.terms().num_terms() > WORDS_AT_A_TIME { 1 } else { u8::MAX };
-            for first in (0..u8::MAX).step_by(step.into()) {
-                let from = if first == 0 { prefix.to_vec() } else { [prefix, &[first]].concat() };
-                let words = index.terms().search(After(prefix.len(), automaton)).ge(from).lt([
-                    prefix,
-                    &[first + step],
-                ]
-                .concat());
-                let mut words = words.into_stream().map_err(failed)?;
-                while words.advance() {
-                    found.insert(String::from_utf8_lossy(&words.key()[prefix.len()..]).into_owned());
-                    if found.len() > EXPANDED_TERMS_MAX {
-                        return wrong(format!(
-                            "a pattern stands for more than {EXPANDED_TERMS_MAX} words; write more of the word"
-                        ));
-                    }
-                }
-                self.deadline.check()?;
+            let flow = each_accepted_in(&index, &named.slot, automaton, &self.deadline, |word, _| {
+                Ok(visit(String::from_utf8_lossy(word).into_owned()))
+            });
+            if flow.map_err(failed)?.is_break() {
+                break;
             }
         }
-        Ok(found)
+        self.deadline.check()
     }
+}
+
+/// The same for one part. It also breaks off at the deadline.
+fn each_accepted_in<A: Automaton<State: Clone>>(
+    index: &InvertedIndexReader,
+    slot: &Slot,
+    automaton: &A,
+    deadline: &Deadline,
+    mut visit: impl FnMut(&[u8], &TermInfo) -> std::io::Result<ControlFlow<()>>,
+) -> std::io::Result<ControlFlow<()>> {
+    let prefix = slot.prefix.as_bytes();
+    let mut visited = 0;
+
+    // A pattern may have to be compared with all words, and match none: the time is checked in between. No word of
+    // UTF-8 has the last byte.
+    let step = if index.terms().num_terms() > WORDS_AT_A_TIME { 1 } else { u8::MAX };
+    for first in (0..u8::MAX).step_by(step.into()) {
+        let from = if first == 0 { prefix.to_vec() } else { [prefix, &[first]].concat() };
+        let until = [prefix, &[first + step]].concat();
+        let mut words =
+            index.terms().search(After(prefix.len(), automaton)).ge(from).lt(until).into_stream()?;
+
+        while words.advance() {
+            visited += 1;
+            if !deadline.allows(visited) || visit(&words.key()[prefix.len()..], words.value())?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        if deadline.is_over() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
 }

@@ -205,7 +205,7 @@ impl Compiler<'_> {
     pub(super) fn mark(&self, named: &Named<'_>, what: impl FnOnce() -> (Places, u32)) {
         if let Some(sought_phrases) = &mut *self.sought_phrases.borrow_mut() {
             let (places, slop) = what();
-            sought_phrases.push(SoughtPhrase { field: named.name.to_owned(), places, slop });
+            sought_phrases.push(SoughtPhrase { field: named.name.to_owned(), places, slop, pattern: None });
         }
     }
 

@@ -403,7 +403,7 @@ fn a_page_of_large_documents_is_refused_before_it_fills_the_memory() {
 }
 
 #[test]
-fn invalid_or_too_expensive_queries_are_refused() {
+fn invalid_queries_are_refused_and_patterns_with_many_words_are_not() {
     let (index, _) = open(None, DEFAULT_XML);
     for number in 0..10_500 {
         let text = json!({"id": number.to_string(), "word_s": format!("w{number}")}).to_string();
@@ -411,7 +411,6 @@ fn invalid_or_too_expensive_queries_are_refused() {
     }
     index.commit(&Notes::new()).unwrap();
     for (query, said) in [
-        ("word_s:w*", "more than 10000 words"),
         ("year_i:old", "whole number"),
         ("year_i:20*", "no text"),
         ("place:[1 TO 2", "not closed"),
@@ -422,7 +421,16 @@ fn invalid_or_too_expensive_queries_are_refused() {
             other => panic!("{query}: {other:?}"),
         }
     }
-    assert_eq!(find(&index, &search("word_s:w10*")).unwrap().total, 611);
+    for (query, total) in [("word_s:w10*", 611), ("word_s:w*", 10_500), ("*:* -word_s:w??*", 10)] {
+        assert_eq!(find(&index, &search(query)).unwrap().total, total, "{query}");
+    }
+
+    let (before, after) = ("<".to_owned(), ">".to_owned());
+    let highlight =
+        Highlight { fields: vec!["word_s".into()], snippets_max: 1, characters: 0, before, after };
+    let marked =
+        find(&index, &Search { highlight: Some(highlight), ..search("+word_s:w* +id:9999") }).unwrap();
+    assert_eq!(marked.results[0].highlights["word_s"], ["<w9999>"]);
     let hurried = Search { within_ms: 0, ..search("*:*") };
     assert_eq!(find(&index, &hurried), Err(SearchFailure::TooSlow));
 }
@@ -553,4 +561,25 @@ fn an_index_with_a_damaged_file_begins_empty() {
 fn frequencies_are_counted_of_all_words_that_have_a_score_and_not_of_patterns() {
     let counted = Reading::of(&of_frequent_words()).count(&search("1* /2.*/ 3? 4* 5* w0"), 1.0).unwrap();
     assert_eq!(counted.terms.into_values().collect::<Vec<_>>(), [5000]);
+}
+
+#[test]
+fn hidden_documents_are_not_found_and_lend_no_words() {
+    let (index, notes) = open(None, DEFAULT_XML);
+    for (id, word) in [("a1", "coat"), ("b1", "coat"), ("b2", "coal")] {
+        index.put(id, Partition(0), &[&json!({"id": id, "word_s": word}).to_string()]).unwrap();
+    }
+    index.commit(&notes).unwrap();
+    let reading = Reading::of(&index).without(&Arc::from([b"b".to_vec()..b"c".to_vec()]));
+    let find =
+        |search: &Search, details: &Details| reading.find_with(search, details, false, Arc::new(|| false));
+    assert_eq!(ids(&find(&search("word_s:co*"), &Details::default()).unwrap()), ["a1"]);
+
+    let words = Some(Words { fields: vec!["word_s".into()], prefix: String::new(), words_max: 10 });
+    let mut similar = Details::default();
+    similar.similar_words = vec![("coam".into(), 1)];
+    for details in [Details::default(), similar] {
+        let found = find(&Search { words: words.clone(), ..search("*:*") }, &details).unwrap();
+        assert_eq!(found.field_counts, [[("coat".to_owned(), 1)].into()]);
+    }
 }

@@ -1,10 +1,12 @@
 //! `ringwork search add`: sends the documents of a file in batches, and tells at which line of the file an error is.
 
 use super::files::{Part, Syntax, open};
-use super::{AddArguments, change, checked, warning_in};
+use super::{AddArguments, TableOptions, change, checked, warning_in};
+use crate::solr::ASSUMED_SEPARATOR;
 use awc::http::Method;
 use ringwork_core::internal::reason::{at_line, line_of};
 use ringwork_server::command::client::{CliError, percent_encode};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 
 /// A batch ends with the document that reaches one of these.
@@ -44,17 +46,26 @@ fn line_ends(bytes: &[u8]) -> usize {
 
 pub(super) async fn run(
     AddArguments { index, file, node }: AddArguments,
+    table: &TableOptions,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let (syntax, mut parts) = open(&file).map_err(CliError::Failed)?;
-    let (client, path) = (node.client()?, format!("/solr/{}/update?wt=json", percent_encode(&index)));
+    let (syntax, mut parts) = open(&file, table.skip_lines).map_err(CliError::Failed)?;
+    if !parts.is_csv() && *table != TableOptions::default() {
+        let why =
+            "--skip-lines, --decimal-separator and --date-order are for CSV, and this file is JSON or XML";
+        return Err(CliError::Usage(why.to_owned()));
+    }
+
+    let client = node.client()?;
+    let path = format!("/solr/{}/update?wt=json{}", percent_encode(&index), table.parameters());
     let (mut sent, mut progress) = (0, Some(std::io::stderr()).filter(IsTerminal::is_terminal));
     let failed = |why: String, sent: usize| match sent {
         0 => CliError::Failed(why),
         _ => CliError::Failed(format!("{why}; the first {sent} documents are stored")),
     };
 
-    let mut warning = None;
+    let mut node_warning = None;
+    let mut assumed_separators = BTreeSet::new();
     loop {
         let mut batch = Batch::new(&syntax);
         while batch.lines.len() < BATCH_DOCUMENTS && batch.body.len() < BATCH_BYTES {
@@ -66,15 +77,26 @@ pub(super) async fn run(
         }
 
         let (headers, body) = ([("content-type", syntax.kind)], [&batch.body[..], syntax.tail].concat());
-        match checked(&client, client.request_with(Method::POST, &path, &headers, Some(body.into())).await?) {
+        let answer = client.request_with(Method::POST, &path, &headers, Some(body.into())).await?;
+        let answer = match checked(&client, answer) {
             Err(CliError::Failed(why)) => return Err(failed(batch.located(&why).unwrap_or(why), sent)),
-            answer => warning = warning.or(warning_in(&answer?)),
-        }
+            answer => answer?,
+        };
+        node_warning = node_warning.or(warning_in(&answer));
         sent += batch.lines.len();
+
+        assumed_separators.extend(answer["responseHeader"][ASSUMED_SEPARATOR].as_str().map(str::to_owned));
+        if assumed_separators.len() > 1 {
+            let why = "some numbers have a decimal comma, and others such as 1.234 were taken for fractions, which is \
+                       probably wrong. Add the file again with --decimal-separator comma or point";
+            return Err(failed(why.to_owned(), sent));
+        }
         // Progress is only a courtesy.
         let _ = progress.as_mut().map(|terminal| write!(terminal, "\r{sent} documents"));
     }
 
     let _ = progress.as_mut().filter(|_| sent > 0).map(|terminal| writeln!(terminal));
+    let warning =
+        syntax.warning.into_iter().chain(node_warning).reduce(|first, second| format!("{first}; {second}"));
     change(&node, &index, "[]".to_owned(), warning, output).await
 }

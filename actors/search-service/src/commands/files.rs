@@ -1,6 +1,8 @@
 //! Cuts a file of any size into its documents, each with its line. The node reads the documents themselves.
 
-use crate::solr::{Dialect, Rows, declared_encoding, separator_of};
+mod titles;
+
+use crate::solr::{Dialect, Rows, declared_encoding};
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use quick_xml::events::Event;
@@ -19,6 +21,8 @@ pub(super) struct Syntax {
     pub(super) kind: &'static str,
     pub(super) head: Vec<u8>,
     pub(super) tail: &'static [u8],
+    /// Says what is left out of the file.
+    pub(super) warning: Option<String>,
 }
 
 /// A document or a command.
@@ -96,12 +100,13 @@ enum Splitter {
     Xml(Box<quick_xml::Reader<Recorded>>, Option<(Vec<u8>, String)>),
 }
 
-pub(super) fn open(file: &Path) -> Result<(Syntax, Parts), String> {
+/// `skip_lines` is the option for CSV.
+pub(super) fn open(file: &Path, skip_lines: Option<usize>) -> Result<(Syntax, Parts), String> {
     let cannot =
         |error: io::Error| format!("cannot read {}: {error}", printable(&file.display().to_string()));
     match file == Path::new(STANDARD_INPUT) {
-        true => split(standard_input()),
-        false => split(Box::new(std::fs::File::open(file).map_err(cannot)?)),
+        true => split(standard_input(), skip_lines),
+        false => split(Box::new(std::fs::File::open(file).map_err(cannot)?), skip_lines),
     }
     .map_err(cannot)?
 }
@@ -113,7 +118,7 @@ fn peek(mut file: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
     Ok((start.clone(), Box::new(Cursor::new(start).chain(file))))
 }
 
-fn split(file: Box<dyn Read>) -> io::Result<Result<(Syntax, Parts), String>> {
+fn split(file: Box<dyn Read>, skip_lines: Option<usize>) -> io::Result<Result<(Syntax, Parts), String>> {
     let (start, file) = peek(file)?;
     let declared = declared_encoding(&start).and_then(|label| Encoding::for_label(label.as_bytes()));
     let mut decoding = DecodeReaderBytesBuilder::new();
@@ -123,9 +128,11 @@ fn split(file: Box<dyn Read>) -> io::Result<Result<(Syntax, Parts), String>> {
         .strip_bom(true);
     let (start, file) = peek(Box::new(decoding.build(file)))?;
 
-    let mut file = Recorded { file: Box::new(BufReader::new(file)), kept: Vec::new(), line: 1 };
-    let syntax = |kind, head: &[u8], tail| Syntax { kind, head: head.to_vec(), tail };
+    let file = Recorded { file: Box::new(BufReader::new(file)), kept: Vec::new(), line: 1 };
+    let syntax = |kind, head: &[u8], tail| Syntax { kind, head: head.to_vec(), tail, warning: None };
     Ok(Ok(match start.trim_ascii_start().first() {
+        // A title may begin with a bracket.
+        Some(_) if skip_lines.is_some_and(|lines| lines > 0) => return split_csv(file, &start, skip_lines),
         None | Some(b'[' | b'{') => {
             (syntax("application/json", b"", b""), Parts(Splitter::Json(file, false)))
         }
@@ -133,23 +140,37 @@ fn split(file: Box<dyn Read>) -> io::Result<Result<(Syntax, Parts), String>> {
             let reader = Box::new(quick_xml::Reader::from_reader(file));
             (syntax("text/xml", b"<update>\n", b"</update>"), Parts(Splitter::Xml(reader, None)))
         }
-        Some(_) => {
-            let (separator, is_named) = separator_of(&start);
-            if is_named {
-                file.read_exact(&mut [0; "sep=;".len()])?;
-                file.kept.clear();
-            }
-            let mut parts = Parts(Splitter::Csv(Rows::new(file, Dialect::with_separator(separator), 1)));
-            let names = match parts.next_part() {
-                Ok(names) => names.map(|names| names.text).unwrap_or_default(),
-                Err(why) => return Ok(Err(why)),
-            };
-            (syntax("text/csv", &[b"sep=", &[separator][..], b"\n", &names, b"\n"].concat(), b""), parts)
-        }
+        Some(_) => return split_csv(file, &start, skip_lines),
+    }))
+}
+
+/// `start` is the beginning of the file.
+fn split_csv(
+    mut file: Recorded,
+    start: &[u8],
+    skip_lines: Option<usize>,
+) -> io::Result<Result<(Syntax, Parts), String>> {
+    let head = match titles::head_of(start, skip_lines) {
+        Ok(head) => head,
+        Err(why) => return Ok(Err(why)),
+    };
+    file.read_exact(&mut vec![0; head.skipped_bytes])?;
+    file.kept.clear();
+
+    let rows = Rows::new(file, Dialect::with_separator(head.separator), 1 + head.skipped_lines);
+    let mut parts = Parts(Splitter::Csv(rows));
+    Ok(parts.next_part().map(|names| {
+        let names = names.map(|names| names.text).unwrap_or_default();
+        let first_lines = [b"sep=", &[head.separator][..], b"\n", &names, b"\n"].concat();
+        (Syntax { kind: "text/csv", head: first_lines, tail: b"", warning: head.warning }, parts)
     }))
 }
 
 impl Parts {
+    pub(super) fn is_csv(&self) -> bool {
+        matches!(self.0, Splitter::Csv(_))
+    }
+
     /// `None` at the end of the file.
     pub(super) fn next_part(&mut self) -> Result<Option<Part>, String> {
         match &mut self.0 {
@@ -244,7 +265,7 @@ fn next_xml(
 
 /// Cuts a file into its parts, and discards them. For fuzzing.
 pub fn read_file(bytes: &[u8]) {
-    if let Ok(Ok((_, mut parts))) = split(Box::new(Cursor::new(bytes.to_vec()))) {
+    if let Ok(Ok((_, mut parts))) = split(Box::new(Cursor::new(bytes.to_vec())), None) {
         while let Ok(Some(_)) = parts.next_part() {}
     }
 }
@@ -255,7 +276,7 @@ mod tests {
 
     /// Each part with its line before it.
     fn parts(bytes: &[u8]) -> Result<Vec<String>, String> {
-        let (_, mut parts) = split(Box::new(Cursor::new(bytes.to_vec()))).unwrap()?;
+        let (_, mut parts) = split(Box::new(Cursor::new(bytes.to_vec())), None).unwrap()?;
         let all = std::iter::from_fn(|| parts.next_part().transpose());
         all.map(|part| part.map(|part| format!("{} {}", part.line, String::from_utf8_lossy(&part.text))))
             .collect()
@@ -276,6 +297,23 @@ mod tests {
         let xml = b"<?xml version='1.0' encoding='latin1'?><update>\n\
                     <add a='b'>\n<doc><doc/>\xe9</doc></add><commit/></update>";
         assert_eq!(parts(xml).unwrap(), ["3 <add a='b'><doc><doc/>é</doc></add>", "3 <commit/>"]);
+    }
+
+    #[test]
+    fn a_title_is_skipped_only_if_the_names_of_the_columns_are_certain() {
+        assert_eq!(parts(b"Prices, March;;\r\n;;\r\n\r\nID;a;b\r\n1;2;3").unwrap(), ["5 1;2;3"]);
+        assert_eq!(parts(b"sep=;\nPrices\n\"id\";a\n1;2").unwrap(), ["4 1;2"]);
+        assert_eq!(parts(b"sku,name\nid,a\n").unwrap(), ["2 id,a"]);
+        assert_eq!(parts(b"sku;city\n1;Reno\n2;Boise, ID").unwrap(), ["2 1;Reno", "3 2;Boise, ID"]);
+        assert_eq!(parts(b"id,\"a\n(b)\"\n1,2\n3,4").unwrap(), ["3 1,2", "4 3,4"]);
+        assert_eq!(parts(b"word\na; b\nc").unwrap(), ["2 a; b", "3 c"]);
+        assert_eq!(parts(b"id,,\n1,2,3").unwrap(), ["2 1,2,3"]);
+
+        let titled = b"[Draft];\n\nsku;a\n1;2";
+        assert!(parts(&titled[1..]).unwrap_err().contains("--skip-lines 2"));
+        let (_, mut rest) = split(Box::new(Cursor::new(titled)), Some(2)).unwrap().unwrap();
+        assert_eq!(rest.next_part().unwrap(), Some(Part { line: 4, text: b"1;2".into() }));
+        assert!(split(Box::new(Cursor::new(titled)), Some(4)).unwrap().is_err());
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //! applies changes, reads documents that an index lacks, and commits. Changes are confirmed to the vnodes only after
 //! the commit, so none are missed if the node is killed.
 
+mod reading;
 mod versions;
 
 use super::attempt::thread_cpu_time;
 use super::spare_inodes::SpareInodes;
-use super::{Indexes, OpenIndex, Version};
+use super::{Indexes, OpenIndex, Version, versions_of};
 use crate::sources::{Entry, Source};
 use futures_util::future::join_all;
 use ringwork_cluster::context::node_core::NodeCore;
@@ -16,21 +17,19 @@ use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
 use ringwork_core::internal::backoff::Backoff;
 use ringwork_core::internal::capacity::Fullness;
-use ringwork_core::module::keyspace::Snapshot;
-use ringwork_core::module::store::{Flow, KeyRange};
-use ringwork_core::module::vnode::{Item, Vnode};
+use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_index::NodeIndex;
 use ringwork_index::node_index::{IndexError, Notes};
 use ringwork_platform::time::{Clock, Moment};
 use ringwork_search::placement::feeding;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use versions::directory_name;
+use versions::Definitions;
 
 /// Log filters name the program, not this crate.
 const LOG_TARGET: &str = "ringwork::services::search::indexing::follower";
@@ -52,8 +51,6 @@ const READ_FOR: Duration = Duration::from_millis(400);
 const READ_CPU_TIME_MIN: Duration = Duration::from_millis(40);
 /// The limit for reading that mostly waits. Changes are not found until it ends.
 const READ_FOR_MAX: Duration = Duration::from_secs(3);
-/// The size at which a page of documents ends.
-const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// An index releases its threads and its memory after this time without changes.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// What a commit of deletes may write.
@@ -69,6 +66,10 @@ pub(super) struct Follower<S: Source> {
     core: Arc<NodeCore>,
     indexes: Arc<Indexes>,
     refreshes: mpsc::Receiver<oneshot::Sender<()>>,
+    /// The definitions at the beginning of the round. They decide which index an item belongs to.
+    applied: Arc<Definitions>,
+    /// The definitions that were read last.
+    latest: Arc<Definitions>,
     /// The feeds that are followed.
     feeds: BTreeMap<Partition, FeedState>,
     /// Vnodes that may have changes.
@@ -108,7 +109,10 @@ impl<S: Source> Follower<S> {
         let (broken, waiting) = Default::default();
         let begun = core.clock.moment();
         let spare_inodes = SpareInodes::beside(indexes.directory.as_deref());
+        let latest = Definitions::of::<S>(core.metadata.current(), core.copies());
         Self {
+            applied: latest.clone(),
+            latest,
             source,
             calls,
             core,
@@ -146,7 +150,7 @@ impl<S: Source> Follower<S> {
         let mut metadata = self.core.metadata.subscribe();
         while !self.core.is_stopping() {
             // Continue immediately if the last round left work.
-            let has_work = !self.changed.is_empty() || !self.reading.is_empty() && !self.is_paused;
+            let has_work = !self.changed.is_empty() || self.has_to_read() && !self.is_paused;
             let rest = if has_work { Duration::ZERO } else { LOOK_EVERY };
             tokio::select! {
                 changed = self.calls.changed_feeds() => {
@@ -167,7 +171,7 @@ impl<S: Source> Follower<S> {
                 self.changed.extend(self.feeds.keys());
             }
             let round = self.round().await;
-            let are_built = self.reading.is_empty() && self.caught_up.len() == self.feeds.len();
+            let are_built = !self.has_to_read() && self.caught_up.len() == self.feeds.len();
             self.indexes.are_built.store(are_built, Ordering::Relaxed);
 
             match round {
@@ -254,6 +258,17 @@ impl<S: Source> Follower<S> {
     /// has only found the disk full.
     fn isolate(&mut self, version: &Version, result: Result<(), IndexError>) -> Result<(), IndexError> {
         let Err(error) = result else { return Ok(()) };
+        self.isolate_at(version, self.directory_of(version), Err(error))
+    }
+
+    /// The same for an index that may not be open.
+    fn isolate_at(
+        &mut self,
+        version: &Version,
+        place: Option<PathBuf>,
+        result: Result<(), IndexError>,
+    ) -> Result<(), IndexError> {
+        let Err(error) = result else { return Ok(()) };
         if self.indexes.all().get(version).is_some_and(|open| open.index.has_lacked_room()) {
             return Err(error);
         }
@@ -262,7 +277,6 @@ impl<S: Source> Follower<S> {
         drop(self.indexes.change(|all| all.remove(version)));
         self.broken.insert(version.clone(), self.core.clock.moment());
 
-        let place = self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
         place
             .filter(|place| place.exists())
             .map_or(Ok(()), |place| std::fs::remove_dir_all(place).map_err(|_| error))
@@ -313,6 +327,7 @@ impl<S: Source> Follower<S> {
         if !self.pauses_for_room() {
             self.read_missing(size).await?;
         }
+        self.note_progress();
         self.commit()?;
 
         // A vnode that was complete before its changes were taken is now fully indexed.
@@ -322,7 +337,7 @@ impl<S: Source> Follower<S> {
         }
         self.publish(size, &fed);
         self.indexes.epoch.store(epoch, Ordering::Release);
-        if !more && (self.reading.is_empty() || self.is_paused) {
+        if !more && (!self.has_to_read() || self.is_paused) {
             self.answer_waiting();
         }
         Ok(())
@@ -330,7 +345,7 @@ impl<S: Source> Follower<S> {
 
     /// No index is built on a disk that is nearly full. Other replicas answer for the missing partitions meanwhile.
     fn pauses_for_room(&mut self) -> bool {
-        let pauses = !self.reading.is_empty() && self.core.disk_fullness() >= Fullness::Full;
+        let pauses = self.has_to_read() && self.core.disk_fullness() >= Fullness::Full;
         if pauses && !self.is_paused {
             tracing::warn!(target: LOG_TARGET, "building the search indexes waits for room on the disk");
         }
@@ -399,6 +414,8 @@ impl<S: Source> Follower<S> {
                 .iter()
                 .map(|(partition, _)| async move { calls.feed(*partition).changes(CHANGES_MAX).await });
             let answers = join_all(asked).await;
+            self.follow_schemas();
+
             for ((partition, state), changes) in some.iter().zip(answers) {
                 let Some(changes) = changes.filter(|changes| changes.id == state.id) else {
                     // The vnode has stopped or its feed was replaced. The next round restarts the feed.
@@ -428,77 +445,19 @@ impl<S: Source> Follower<S> {
     }
 
     fn entry(&mut self, key: &[u8], item: Option<<S::Vnode as Vnode>::Item>) -> Option<Entry> {
-        self.source.entry(&self.core.metadata.current(), key, item, self.core.clock.wall_ms())
+        self.source.entry(&self.applied.metadata, key, item, self.core.clock.wall_ms())
     }
 
     /// The indexes that an item belongs to: two while one is being built for a new schema.
     fn indexes_of(&self, entry: &Entry) -> Vec<(Version, Arc<NodeIndex>)> {
         let all = self.indexes.all();
-        all.range((entry.index.clone(), 0)..=(entry.index.clone(), u64::MAX))
+        all.range(versions_of(&entry.index))
             .filter(|(_, open)| entry.incarnation.is_none_or(|incarnation| incarnation == open.incarnation))
+            .filter(|(_, open)| {
+                open.attachments.iter().all(|it| it.selection.keys.contains(&entry.routing_key))
+            })
             .map(|(version, open)| (version.clone(), open.index.clone()))
             .collect()
-    }
-
-    /// Reads documents that an index lacks, until the [`time_for_reading`] is over.
-    async fn read_missing(&mut self, size: RingSize) -> Result<(), IndexError> {
-        let is_over = time_for_reading(self.core.clock.clone());
-        while let Some((partition, after)) = self.reading.pop_first() {
-            let Some(state) = self.feeds.get(&partition).copied() else { continue };
-            let lacking: BTreeMap<Version, Arc<NodeIndex>> = {
-                let all = self.indexes.all();
-                let lacks = all.iter().filter(|(_, open)| !has_read(open, partition, &state));
-                lacks.map(|(version, open)| (version.clone(), open.index.clone())).collect()
-            };
-            if after.is_none() {
-                // Documents from an earlier feed may be stale.
-                for (version, index) in &lacking {
-                    self.isolate(
-                        version,
-                        state.keys.of(size, partition).try_for_each(|of| index.remove_partition(of)),
-                    )?;
-                }
-            }
-            // Take a new snapshot per page. It includes all changes taken so far, and the feed reports later ones.
-            let Some(changes) = self.calls.feed(partition).changes(0).await else {
-                self.feeds.remove(&partition);
-                continue;
-            };
-            let page = match page_of::<S::Vnode>(&changes.items, after) {
-                Ok(page) => page,
-                Err(error) => {
-                    tracing::warn!(
-                        target: LOG_TARGET, %error, partition = partition.0,
-                        "cannot read a vnode for an index; retrying"
-                    );
-                    continue;
-                }
-            };
-            let last = page.last().map(Item::key);
-            for item in page {
-                let key = item.key();
-                let Some(entry) = self.entry(&key, Some(item)) else { continue };
-                let of = home::<S>(size, &entry.routing_key);
-                if !state.keys.contains(size, partition, of) {
-                    continue;
-                }
-                self.take(&entry, of, |version| lacking.contains_key(version))?;
-            }
-            match last {
-                Some(last) => _ = self.reading.insert(partition, Some(last)),
-                None => self.indexes.change(|all| {
-                    for version in lacking.keys() {
-                        if let Some(open) = all.get_mut(version) {
-                            open.read.insert(partition, state.id);
-                        }
-                    }
-                }),
-            }
-            if is_over() {
-                break;
-            }
-        }
-        Ok(())
     }
 
     /// Commits the indexes, which makes the applied changes searchable, and confirms the changes to the vnodes.
@@ -574,6 +533,11 @@ impl<S: Source> Follower<S> {
             for open in all.values_mut() {
                 open.ready = self.ready(open, size);
                 open.partitions.clone_from(fed);
+                open.publish_views();
+
+                let left = open.attachments.iter().flat_map(|attachments| attachments.left.keys());
+                let left = left.filter_map(|vnode| Some(self.feeds.get(vnode)?.keys.of(size, *vnode)));
+                open.partitions_attaching = left.flatten().filter(|of| open.ready.contains(of)).count();
             }
         });
     }
@@ -591,21 +555,6 @@ fn time_for_reading(clock: Clock) -> impl Fn() -> bool {
 /// Whether an index has read all documents of a feed.
 fn has_read(open: &OpenIndex, partition: Partition, feed: &FeedState) -> bool {
     open.read.get(&partition) == Some(&feed.id)
-}
-
-/// The next items of a vnode.
-fn page_of<V: Vnode>(items: &Snapshot, after: Option<Vec<u8>>) -> Result<Vec<V::Item>, V::Error> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    let range = KeyRange {
-        start: after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.into())),
-        end: Bound::Unbounded,
-    };
-    V::fold(items, &range, &mut |item: V::Item| {
-        bytes += item.bytes_about();
-        page.push(item);
-        if page.len() < CHANGES_MAX && bytes < PAGE_BYTES_MAX { Flow::Continue(()) } else { Flow::Break(()) }
-    })?;
-    Ok(page)
 }
 
 /// Updates an item's documents in an index.

@@ -4,7 +4,7 @@
 use super::output::{Entries, Output, entries};
 use super::request::SolrRequest;
 use super::{FORM_BYTES_MAX, bad, update};
-use crate::admin::{changed, check_chat, managed_name};
+use crate::admin::{SchemaRoom, changed, check_chat, managed_name};
 use crate::schema_text::{compacted, element};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
@@ -14,12 +14,11 @@ use ringwork_search::directory::{self, DirectoryError};
 use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::Edit;
 use ringwork_search::document::values_of;
-use ringwork_search::limits::SCHEMA_BYTES_MAX;
-use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
+use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError, stored};
 use ringwork_search::value::{self, shown, text_of};
 use roxmltree::{Document, Node};
 use serde_json::{Value as Json, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Each list of a schema: its route, its name in answers, its element, and its name in commands.
 const LISTS: [(&str, &str, &str, &str); 4] = [
@@ -30,6 +29,8 @@ const LISTS: [(&str, &str, &str, &str); 4] = [
 ];
 /// The most commands of a request, and the most new fields of an update.
 const COMMANDS_MAX: usize = 1000;
+/// Each command parses the whole schema, while other changes of the metadata wait.
+const PARSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// No double needs more digits. A number that has more would be rounded.
 const DOUBLE_DIGITS_MAX: usize = 17;
 
@@ -51,7 +52,17 @@ pub(super) async fn answer(
     let commands = commands.flat_map(|(name, json)| {
         values_of(&json).iter().map(|one| (name.clone(), one.clone())).collect::<Vec<_>>()
     });
-    change(asking, commands.collect(), false).await.map(|()| Entries::new())
+    let commands = Vec::from_iter(commands);
+
+    let commands_max = COMMANDS_MAX.min(PARSED_BYTES_MAX / asking.index.schema_text.len().max(1));
+    let count = commands.iter().map(|(_, json)| json.get("dest").map_or(1, |dest| values_of(dest).len()));
+    if count.sum::<usize>() > commands_max {
+        return Err(bad(format!("this schema gets at most {commands_max} changes at a time")));
+    }
+    let edit = move |text: &str, _| {
+        commands.iter().try_fold(text.to_owned(), |text, (command, json)| edited(&text, command, json))
+    };
+    change(asking, edit).await.map(|()| Entries::new())
 }
 
 fn show(asking: &SolrRequest<'_>, action: &str) -> Result<Entries, Problem> {
@@ -106,23 +117,17 @@ fn shown_element(node: Node<'_, '_>) -> Output {
     Output::Map(all)
 }
 
-/// Applies all commands or none. With `are_guesses`, what another request has added meanwhile is no error.
+/// Replaces the text of the index's schema by what `edit` makes of it.
 async fn change(
     asking: &SolrRequest<'_>,
-    commands: Vec<(String, Json)>,
-    are_guesses: bool,
+    edit: impl FnOnce(&str, SchemaRoom) -> Result<String, String> + Send + 'static,
 ) -> Result<(), Problem> {
-    if commands.len() > COMMANDS_MAX {
-        return Err(bad(format!("a schema gets at most {COMMANDS_MAX} changes at a time")));
-    }
     let name = asking.name.to_owned();
+    let room = SchemaRoom::of(asking.node).await;
     changed(asking.node, move |metadata, at| {
         let schema = directory::index(metadata, &name)?.schema;
-        let mut text = directory::schema_text(metadata, &schema)?;
-        for (command, json) in &commands {
-            text = edited(text.trim_start_matches('\u{feff}').trim_start(), command, json, are_guesses)
-                .map_err(SchemaError)?;
-        }
+        let text = directory::schema_text(metadata, &schema)?;
+        let text = edit(text.trim_start_matches('\u{feff}').trim_start(), room).map_err(SchemaError)?;
 
         let is_used = |schema: &str| {
             directory::indexes(metadata).iter().any(|(index, of)| *index != name && of.schema == schema)
@@ -133,12 +138,7 @@ async fn change(
         }
 
         let text = compacted(text);
-        if are_guesses && text.len() > SCHEMA_BYTES_MAX {
-            return Err(DirectoryError::Schema(SchemaError(format!(
-                "the schema has no room for further guessed fields, because it may have {SCHEMA_BYTES_MAX} bytes. \
-                 Add a dynamic field whose pattern matches their names, such as attribute_*"
-            ))));
-        }
+        room.check(&text)?;
         directory::put_schema(metadata, &own, &text, at)?;
         directory::create_index(metadata, &name, &own, at)?;
         check_chat(metadata)
@@ -146,7 +146,7 @@ async fn change(
     .await
 }
 
-fn edited(text: &str, command: &str, json: &Json, may_exist: bool) -> Result<String, String> {
+fn edited(text: &str, command: &str, json: &Json) -> Result<String, String> {
     let (verb, what) = command.split_once('-').unwrap_or_default();
     let list = LISTS
         .iter()
@@ -163,7 +163,7 @@ fn edited(text: &str, command: &str, json: &Json, may_exist: bool) -> Result<Str
         let to = |text: String, dest| {
             let mut one = json.clone();
             one["dest"] = Json::from(text_of(dest).unwrap_or_default());
-            edited(&text, command, &one, may_exist)
+            edited(&text, command, &one)
         };
         return all.iter().take(COMMANDS_MAX).try_fold(text.to_owned(), to);
     }
@@ -179,7 +179,6 @@ fn edited(text: &str, command: &str, json: &Json, may_exist: bool) -> Result<Str
 
     let range = match (verb, xml.descendants().find(is_same)) {
         ("add", None) => end..end,
-        ("add", Some(_)) if may_exist => return Ok(text.to_owned()),
         ("add", Some(_)) => return Err(format!("there is a {} already", which())),
         (_, Some(found)) => found.range(),
         (_, None) => return Err(format!("there is no {}", which())),
@@ -236,16 +235,40 @@ impl Guesses {
 
     /// Adds the fields as Solr does, with the types of its default schema. Returns whether there were any.
     pub(super) async fn add_to(self, asking: &SolrRequest<'_>) -> Result<bool, Problem> {
-        let mut commands = Vec::new();
-        for (name, guess) in self.0 {
-            let kind = ["booleans", "pdates", "plongs", "pdoubles", "plongs", "text_general"][guess as usize];
-            commands.push(("add-field".to_owned(), json!({ "name": name, "type": kind })));
-            if guess == Guess::Text && !name.contains('*') {
+        if self.0.is_empty() {
+            return Ok(false);
+        }
+
+        let edit = move |text: &str, room: SchemaRoom| {
+            let text = compacted(self.added_to(text)?);
+            room.check(&text).and_then(|()| stored::packed(&text)).map(|_| text).map_err(|why| {
+                format!(
+                    "there is no room for further guessed fields: {why}. Add a dynamic field whose pattern matches \
+                     their names, such as attribute_*"
+                )
+            })
+        };
+        change(asking, edit).await.map(|()| true)
+    }
+
+    /// What another request has added meanwhile stays as it is.
+    fn added_to(&self, text: &str) -> Result<String, String> {
+        let xml = Document::parse(text).map_err(|error| error.to_string())?;
+        let end = text[..xml.root_element().range().end].rfind("</").ok_or("the schema is empty")?;
+        let fields = xml.descendants().filter(|node| node.has_tag_name("field"));
+        let known = BTreeSet::from_iter(fields.filter_map(|field| field.attribute("name")));
+
+        let mut added = String::new();
+        for (name, guess) in self.0.iter().filter(|(name, _)| !known.contains(name.as_str())) {
+            let kind =
+                ["booleans", "pdates", "plongs", "pdoubles", "plongs", "text_general"][*guess as usize];
+            added += &(element("field", &json!({ "name": name, "type": kind }))? + "\n");
+            if *guess == Guess::Text && !name.contains('*') {
                 let copy = json!({ "source": name, "dest": format!("{name}_str"), "maxChars": 256 });
-                commands.push(("add-copy-field".to_owned(), copy));
+                added += &(element("copyField", &copy)? + "\n");
             }
         }
-        if commands.is_empty() { Ok(false) } else { change(asking, commands, true).await.map(|()| true) }
+        Ok([&text[..end], &added, &text[end..]].concat())
     }
 }
 
@@ -310,17 +333,16 @@ mod tests {
     fn fields_are_added_replaced_and_deleted() {
         let name = "a\"<b";
         let kind = |text: &str| Schema::from_xml(text).unwrap().definition(name).unwrap().kind.clone();
-        let added = edited(DEFAULT_XML, "add-field", &json!({"name": name, "type": "long"}), false).unwrap();
+        let added = edited(DEFAULT_XML, "add-field", &json!({"name": name, "type": "long"})).unwrap();
         assert_eq!(kind(&added), Kind::Long);
-        assert!(edited(&added, "add-field", &json!({"name": name, "type": "date"}), false).is_err());
+        assert!(edited(&added, "add-field", &json!({"name": name, "type": "date"})).is_err());
 
-        let replaced =
-            edited(&added, "replace-field", &json!({"name": name, "type": "date"}), false).unwrap();
+        let replaced = edited(&added, "replace-field", &json!({"name": name, "type": "date"})).unwrap();
         assert_eq!(kind(&replaced), Kind::Date);
         assert!(matches!(
-            kind(&edited(&replaced, "delete-field", &json!({"name": name}), false).unwrap()),
+            kind(&edited(&replaced, "delete-field", &json!({"name": name})).unwrap()),
             Kind::Text(_)
         ));
-        assert!(edited(DEFAULT_XML, "add-field", &json!({"name": "a", "x y=''": "b"}), false).is_err());
+        assert!(edited(DEFAULT_XML, "add-field", &json!({"name": "a", "x y=''": "b"})).is_err());
     }
 }

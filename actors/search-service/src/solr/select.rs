@@ -36,7 +36,8 @@ pub(super) async fn answer(asking: &SolrRequest<'_>, needs_whole: bool) -> Resul
     let (mut search, tags) = query_and_filters(asking)?;
     let (start, mark) = (parameters.count("start", 0)?, parameters.get("cursorMark"));
     let mut counting = Counting::of(asking, &search, &tags)?;
-    paged(asking, &mut search, start)?;
+    let rows = parameters.count("rows", ROWS_DEFAULT)?;
+    paged(asking, &mut search, start, rows)?;
     search.with_scores = shown.has_score();
 
     let mut details = Details::default();
@@ -49,6 +50,16 @@ pub(super) async fn answer(asking: &SolrRequest<'_>, needs_whole: bool) -> Resul
     let order = search.order();
     details.has_stable_scores = mark.is_some() && order.iter().any(|by| by.field.is_none());
     let mut found = asking.find(search, details).await?;
+
+    // Clients ask for a million rows to get all. That is refused only if the page would be incomplete.
+    let page_ends = (start.saturating_add(rows) as u64).min(found.total);
+    if page_ends > RESULTS_MAX.max(start) as u64 && found.results.len() >= RESULTS_MAX {
+        return Err(bad(format!(
+            "{} documents match, and a page ends at result {RESULTS_MAX} at the latest; to read on, send fewer rows \
+             with cursorMark=* and then each nextCursorMark",
+            found.total
+        )));
+    }
 
     let mut hits = found.results.split_off(start.min(found.results.len()));
     let explanations = hits.iter_mut().map(|hit| hit.highlights.remove(EXPLANATION)).collect();
@@ -108,16 +119,10 @@ pub(super) fn query_and_filters(asking: &SolrRequest<'_>) -> Result<(Search, Vec
     }
 }
 
-fn paged(asking: &SolrRequest<'_>, search: &mut Search, start: usize) -> Result<(), Problem> {
+fn paged(asking: &SolrRequest<'_>, search: &mut Search, start: usize, rows: usize) -> Result<(), Problem> {
     let parameters = asking.parameters;
-    (search.results_max, search.without_text) =
-        (start.saturating_add(parameters.count("rows", ROWS_DEFAULT)?), start);
-    if search.results_max > RESULTS_MAX {
-        return Err(bad(format!(
-            "start and rows together are at most {RESULTS_MAX}; to read on, send cursorMark=* and then each \
-             nextCursorMark"
-        )));
-    }
+    search.results_max = start.saturating_add(rows).min(RESULTS_MAX);
+    search.without_text = start.min(RESULTS_MAX);
 
     search.sort = parse(parameters.get("sort").unwrap_or_default()).map_err(bad)?;
     search.after = match parameters.get("cursorMark") {

@@ -175,6 +175,13 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
     (Updates, Obeyed, "_version_", "for the documents that have none"),
     (Updates, Obeyed, "+separator +encapsulator +escape fieldnames skip skipLines", "for CSV"),
     (Updates, Flag, "header +trim +keepEmpty +split", "for CSV"),
+    (
+        Updates,
+        Obeyed,
+        "decimalSeparator dateOrder",
+        "for CSV, and not in Solr: `comma` or `point`; `dmy` or `mdy`. See \
+         [bulk loading](search.md#bulk-loading-csv-json-and-xml)",
+    ),
     (Updates, Obeyed, "literal.*", "adds a field to the documents of CSV, and to that of a file"),
     (Updates, Obeyed, "fmap.*", "renames a field of a file's document"),
     (

@@ -1,18 +1,20 @@
 //! `update`: reads the commands of a body one after the other, and checks all of them before anything is written.
-//! `json`, `xml`, `csv` and [`javabin`] read the formats, `rows` splits CSV, and `tree` makes documents of what
-//! they have read. `extract` makes a document of any other file.
+//! `json`, `xml`, `csv` and [`javabin`] read the formats, `rows` splits CSV, `notation` reads its numbers and dates,
+//! and `tree` makes documents of what they have read. `extract` makes a document of any other file.
 
 mod csv;
 mod extract;
 mod json;
+mod notation;
 pub(super) mod rows;
 mod tree;
 pub(super) mod xml;
 
 pub(super) use json::commands_of;
+pub(crate) use notation::ASSUMED_SEPARATOR;
 pub(super) use tree::{Budget, CHILDREN, Tree, add, deletes};
 
-use super::output::{Entries, Output, entries};
+use super::output::{Entries, Output};
 use super::render::Format;
 use super::request::SolrRequest;
 use super::schema::Guesses;
@@ -66,6 +68,8 @@ pub(super) enum Command {
     CommitWithin(i64),
     /// The answer says that something was left out.
     Warn(String),
+    /// The answer says with which decimal separator CSV was read.
+    AssumedSeparator(&'static str),
 }
 
 /// When the changes of an update are to be found.
@@ -87,6 +91,7 @@ struct Checked {
     changes: Vec<Change>,
     commit: Commit,
     warnings: BTreeSet<String>,
+    assumed_separator: Option<&'static str>,
 }
 
 /// Takes the commands of an update.
@@ -147,7 +152,7 @@ pub(super) async fn answer(
         let mut extracted = upload.read(node, parameters, within).await?;
         warnings.append(&mut extracted.warnings);
         if parameters.flag("extractOnly") {
-            return Ok(with_warnings(extracted.shown(parameters)?, &warnings));
+            return Ok(with_header(extracted.shown(parameters)?, &warnings, None));
         }
         (bytes, text_fields) = extracted.document(parameters, &asking.schema)?;
     }
@@ -159,7 +164,7 @@ pub(super) async fn answer(
         body.schema = asking.schema.clone();
     }
     let (now_ms, version) = (asking.now_ms, parameters.number(VERSION, 0)?);
-    let Checked { mut changes, commit, warnings: of_body } =
+    let Checked { mut changes, commit, warnings: of_body, assumed_separator } =
         body.elsewhere(node, move |body| body.changes(now_ms, version)).await?;
     warnings.extend(of_body);
     let commit = commit.min(Commit::within(parameters.number("commitWithin", -1)?));
@@ -198,16 +203,15 @@ pub(super) async fn answer(
         warnings
             .push(format!("the changes are stored, but {missing} of the nodes cannot find all of them yet"));
     }
-    Ok(with_warnings(Vec::new(), &warnings))
+    Ok(with_header(Vec::new(), &warnings, assumed_separator))
 }
 
-fn with_warnings(mut answer: Entries, warnings: &[String]) -> Entries {
-    if !warnings.is_empty() {
-        answer.push((
-            HEADER.to_owned(),
-            Output::Map(entries([("warning", Output::Text(warnings.join("; ")))])),
-        ));
-    }
+fn with_header(mut answer: Entries, warnings: &[String], assumed_separator: Option<&str>) -> Entries {
+    let warning = (!warnings.is_empty()).then(|| ("warning".to_owned(), Output::Text(warnings.join("; "))));
+    let separator =
+        assumed_separator.map(|separator| (ASSUMED_SEPARATOR.to_owned(), Output::text(separator)));
+    let header = Entries::from_iter(warning.into_iter().chain(separator));
+    answer.extend((!header.is_empty()).then(|| (HEADER.to_owned(), Output::Map(header))));
     answer
 }
 
@@ -296,7 +300,7 @@ impl Body {
                 json::read(text, (key, self.syntax == Syntax::Documents), sink)
             }
             Syntax::Xml => xml::read(text(), key, sink),
-            Syntax::Csv => csv::read(text(), &self.parameters, sink),
+            Syntax::Csv => csv::read(text(), &self.parameters, &self.schema, sink),
         }
     }
 
@@ -341,6 +345,7 @@ impl Body {
     fn changes(&self, now_ms: u64, usual_version: i64) -> Result<Checked, String> {
         let (mut changes, mut commit, mut bytes, mut warnings) =
             (Vec::new(), Commit::NotAsked, 0, BTreeSet::new());
+        let mut assumed_separator = None;
         self.read(&mut |command| {
             let change = match command {
                 Command::Commit => {
@@ -349,6 +354,10 @@ impl Body {
                 }
                 Command::CommitWithin(ms) => {
                     commit = commit.min(Commit::within(ms));
+                    return Ok(());
+                }
+                Command::AssumedSeparator(separator) => {
+                    assumed_separator = Some(separator);
                     return Ok(());
                 }
                 Command::Warn(text) => {
@@ -383,7 +392,7 @@ impl Body {
                 .then_some(())
                 .ok_or_else(|| "the update has too many changes; send them in parts".to_owned())
         })?;
-        Ok(Checked { changes, commit, warnings })
+        Ok(Checked { changes, commit, warnings, assumed_separator })
     }
 
     fn added(

@@ -19,8 +19,10 @@ impl Source for AddedDocuments {
 
     fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Wanted> {
         let all = directory::indexes(metadata, n_val).into_iter();
-        all.map(|(name, of)| (name, Wanted { schema: of.schema_text, incarnation: of.entry.incarnation }))
-            .collect()
+        all.map(|(name, of)| {
+            (name, Wanted { schema: of.schema_text, incarnation: of.entry.incarnation, selection: None })
+        })
+        .collect()
     }
 
     fn entry(

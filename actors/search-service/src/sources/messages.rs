@@ -22,8 +22,11 @@ impl Source for Messages {
 
     fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Wanted> {
         let index = directory::indexes(metadata, n_val).remove(MESSAGES_INDEX);
-        let wanted =
-            |of: directory::Index| Wanted { schema: of.schema_text, incarnation: of.entry.incarnation };
+        let wanted = |of: directory::Index| Wanted {
+            schema: of.schema_text,
+            incarnation: of.entry.incarnation,
+            selection: None,
+        };
         index.into_iter().map(|of| (MESSAGES_INDEX.to_owned(), wanted(of))).collect()
     }
 

@@ -1,13 +1,15 @@
 //! Objects of kv whose bucket has a search index. As in Riak, each value becomes a document with the fields of its
 //! content, plus fields for its type, bucket and key.
 
-use super::{Entry, Source, Wanted};
+use super::{Entry, KeySet, Selection, Source, Wanted};
 use crate::directory;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::Dot;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_http::front::numbers::with_all_digits;
+use ringwork_index::IdRange;
 use ringwork_kv::directory::{bucket_props, search_indexes};
+use ringwork_kv::internal::searched_prefixes;
 use ringwork_kv::{BucketProps, Content, Kv, KvItem, Object, ObjectName, datatype, vtag};
 use ringwork_search::extract::extract;
 use serde_json::{Map, Value, json};
@@ -51,10 +53,18 @@ impl Source for Objects {
     fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Wanted> {
         let (all, buckets) =
             (directory::indexes(metadata, n_val), search_indexes(metadata, QuorumDefaults::of(n_val)));
+        let mut prefixes = searched_prefixes(metadata, QuorumDefaults::of(n_val));
+
         let wanted = |(name, of): (String, String)| {
             let index = all.get(&name)?;
             let incarnation = SipHasher13::new().hash(of.as_bytes()) ^ index.entry.incarnation;
-            Some((name, Wanted { schema: index.schema_text.clone(), incarnation }))
+            let prefixes = prefixes.remove(&name)?;
+            let selection = Some(Selection {
+                created: index.entry.incarnation,
+                keys: KeySet::of_prefixes(prefixes.all),
+                with_siblings: KeySet::of_prefixes(prefixes.with_siblings),
+            });
+            Some((name, Wanted { schema: index.schema_text.clone(), incarnation, selection }))
         };
         buckets.into_iter().filter_map(wanted).collect()
     }
@@ -136,9 +146,18 @@ fn tags(metadata: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &Str
 
 /// A key as text.
 pub(super) fn text_id(key: &[u8]) -> String {
-    match std::str::from_utf8(key) {
-        Ok(text) => text.to_owned(),
-        // No UTF-8 key of kv or chat starts with this character.
-        Err(_) => key.iter().fold("\u{ffff}".to_owned(), |text, byte| text + &format!("{byte:02x}")),
-    }
+    std::str::from_utf8(key).map_or_else(|_| hexadecimal_id(key), str::to_owned)
+}
+
+fn hexadecimal_id(key: &[u8]) -> String {
+    // No UTF-8 key of kv or chat starts with this character.
+    key.iter().fold("\u{ffff}".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+/// The ids that [`text_id`] makes of these keys. Both of its forms keep the order of the keys.
+pub(crate) fn id_ranges(keys: &KeySet) -> Vec<IdRange> {
+    let of_range = |[start, end]: &[Vec<u8>; 2]| {
+        [start.clone()..end.clone(), hexadecimal_id(start).into_bytes()..hexadecimal_id(end).into_bytes()]
+    };
+    keys.bounds().flat_map(of_range).collect()
 }

@@ -1,7 +1,10 @@
 //! How text becomes words: a tokenizer and its filters, read from an `<analyzer>` of Solr's. The index runs them.
 
+mod stand_ins;
 mod word_lists;
 
+#[doc(hidden)]
+pub use word_lists::Mapping;
 pub use word_lists::Synonyms;
 
 use super::{Analysis, Splitter};
@@ -13,6 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const GRAM_LETTERS_MAX: usize = 64;
 /// The memory of a compiled pattern.
 const PATTERN_BYTES_MAX: usize = 256 * 1024;
+
+/// The size of all lists of a schema, each counted for every filter that names it.
+const LISTS_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// What a pattern counts towards that.
+const PATTERN_COUNTED_BYTES: usize = 24 * 1024;
 
 /// Languages of stemmers and stop words: the code, and the name in Solr's filters.
 const LANGUAGES: [(&str, &str); 18] = [
@@ -178,6 +186,9 @@ pub enum Filter {
     Replace(Expression, String, usize),
     /// Leaves out a word that is at the same place already.
     Distinct,
+    /// Replaces sequences of characters.
+    #[doc(hidden)]
+    Mapping(Mapping),
 }
 
 impl Analyzer {
@@ -218,9 +229,13 @@ impl Analyzer {
 /// Reads analyzers. An error says which part is not supported.
 pub(super) struct Reader<'a> {
     /// The `<file>` elements of the schema, by their names.
-    pub(super) files: BTreeMap<&'a str, &'a str>,
+    files: BTreeMap<&'a str, &'a str>,
     /// What works, but not exactly as in Solr.
     pub(super) notes: BTreeSet<String>,
+    /// Whether the type that is being read has a part that earlier releases refused or ignored.
+    pub(super) is_newly_supported: bool,
+    /// The size of the lists and patterns so far.
+    lists_bytes: usize,
 }
 
 /// The name of a tokenizer or filter, whether it is given as `solr.StopFilterFactory` or as `stop`.
@@ -273,6 +288,17 @@ fn language(name: &str) -> Option<&'static str> {
 }
 
 impl<'a> Reader<'a> {
+    pub(super) fn new(files: BTreeMap<&'a str, &'a str>) -> Self {
+        Self { files, notes: BTreeSet::new(), is_newly_supported: false, lists_bytes: 0 }
+    }
+
+    pub(super) fn check_room(&self) -> Result<(), String> {
+        match self.lists_bytes {
+            0..=LISTS_BYTES_MAX => Ok(()),
+            _ => Err(format!("the lists and patterns of all filters take more than {LISTS_BYTES_MAX} bytes")),
+        }
+    }
+
     pub(super) fn analyzer(&mut self, node: Node<'_, '_>) -> Result<Analyzer, String> {
         if node.has_attribute("class") {
             let (tokenizer, filters) = match name_of(node).as_str() {
@@ -287,9 +313,21 @@ impl<'a> Reader<'a> {
 
         let mut analyzer = Analyzer::default();
         for part in node.children().filter(Node::is_element) {
+            self.lists_bytes += if part.has_attribute("pattern") { PATTERN_COUNTED_BYTES } else { 0 };
+            self.check_room()?;
+
             match part.tag_name().name() {
+                // A second one would multiply the length of a word again.
+                "charFilter" if analyzer.filters.is_empty() => {
+                    analyzer.filters.extend(self.character_filter(part)?)
+                }
                 "tokenizer" => analyzer.tokenizer = self.tokenizer(part)?,
-                "filter" => analyzer.filters.extend(self.filter(part)?),
+                // Drupal writes this for an analyzer without filters.
+                "filters" if !part.has_children() => self.is_newly_supported = true,
+                "filter" => {
+                    analyzer.filters.extend(self.preparation(part));
+                    analyzer.filters.extend(self.filter(part)?);
+                }
                 _ => return Err(unsupported(part)),
             }
         }
@@ -301,6 +339,12 @@ impl<'a> Reader<'a> {
             "standard" => Tokenizer::Standard,
             name @ ("classic" | "uax29urlemail") => {
                 self.notes.insert(format!("the tokenizer {name} splits as the standard one"));
+                Tokenizer::Standard
+            }
+            name @ ("icu" | "thai" | "japanese" | "korean" | "hmmchinese") => {
+                self.note_stand_in(format!(
+                    "the tokenizer {name} splits as the standard one, without a dictionary"
+                ));
                 Tokenizer::Standard
             }
             "whitespace" => Tokenizer::WhiteSpace,
@@ -338,13 +382,13 @@ impl<'a> Reader<'a> {
             "englishpossessive" => Filter::Possessive,
             "snowballporter" => match node.attribute("language").unwrap_or("English").to_lowercase() {
                 name if name == "porter" => Filter::Porter,
-                name => Filter::Stem(language(&name).ok_or(format!("there is no stemmer for {name}"))?),
+                name => return Ok(language(&name).map(Filter::Stem).or_else(|| self.nearest_stemmer(&name))),
             },
             "length" => Filter::Length(number(node, "min", 0)?, number(node, "max", usize::MAX)?),
             "trim" => Filter::Trim,
             "ngram" => Filter::Grams(grams(node, false)?),
             "edgengram" => Filter::Grams(grams(node, true)?),
-            "worddelimiter" | "worddelimitergraph" => Filter::Delimiters(delimiters(node)?),
+            "worddelimiter" | "worddelimitergraph" => Filter::Delimiters(delimiters(node)),
             "synonym" | "synonymgraph" => {
                 let lines = self.file(node, "synonyms").join("\n");
                 let read =
@@ -353,7 +397,7 @@ impl<'a> Reader<'a> {
             }
             "cjkwidth" => Filter::Width,
             "cjkbigram" => {
-                refuse_options(node, &["han", "hiragana", "katakana", "hangul"])?;
+                self.note_scripts(node);
                 Filter::Bigrams(flag(node, "outputUnigrams", false))
             }
             "patternreplace" => {
@@ -375,7 +419,7 @@ impl<'a> Reader<'a> {
             Some(_) if name.ends_with("lowercase") => (Some(Filter::LowerCase), "is the usual lowercase"),
             Some(_) if name.ends_with("normalization") => (None, "is left to the stemmer"),
             None if name == "stemmeroverride" => (None, "is left out"),
-            _ => return Err(unsupported(node)),
+            _ => return self.stand_in(node, name),
         };
         self.notes.insert(format!("the filter {name} {instead}"));
         Ok(filter)
@@ -389,7 +433,8 @@ impl<'a> Reader<'a> {
             if text.is_none() {
                 self.notes.insert(format!("the schema has no <file name={name:?}>, so that list is empty"));
             }
-            text
+            self.lists_bytes += text.map_or(0, str::len);
+            text.filter(|_| self.lists_bytes <= LISTS_BYTES_MAX)
         };
         names.filter_map(read).collect()
     }
@@ -421,9 +466,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn delimiters(node: Node<'_, '_>) -> Result<Delimiters, String> {
-    refuse_options(node, &["types", "protected"])?;
-    Ok(Delimiters {
+fn delimiters(node: Node<'_, '_>) -> Delimiters {
+    Delimiters {
         word_parts: flag(node, "generateWordParts", true),
         number_parts: flag(node, "generateNumberParts", true),
         joins_words: flag(node, "catenateWords", false),
@@ -433,7 +477,7 @@ fn delimiters(node: Node<'_, '_>) -> Result<Delimiters, String> {
         splits_on_digits: flag(node, "splitOnNumerics", true),
         keeps_original: flag(node, "preserveOriginal", false),
         drops_possessive: flag(node, "stemEnglishPossessive", true),
-    })
+    }
 }
 
 /// Java reads `$1x` as the first group and a letter.

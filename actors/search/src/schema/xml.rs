@@ -2,13 +2,12 @@
 //! them unusable, because published schemas define many more types than they use.
 
 use super::analyzer::Reader;
-use super::{Analyzers, CopyOf, Definition, Field, Kind, Pattern, Schema, SchemaError};
-use crate::limits::SCHEMA_BYTES_MAX;
+use super::{Analyzers, CopyOf, Definition, Field, Kind, Pattern, Schema, SchemaError, stored};
 use roxmltree::{Document, Node, ParsingOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Far more than a schema of the allowed size can have.
+/// More than a schema of the allowed size needs.
 const NODES_MAX: u32 = 65_536;
 
 /// The empty places between two values of a text field, unless its type names a number.
@@ -20,15 +19,11 @@ struct Type<'a, 'input> {
     node: Node<'a, 'input>,
     kind: Kind,
     analyzers: Option<Arc<Analyzers>>,
+    is_newly_supported: bool,
 }
 
 pub(super) fn read(text: &str) -> Result<Schema, SchemaError> {
-    if text.len() > SCHEMA_BYTES_MAX {
-        let bytes = text.len();
-        return Err(SchemaError(format!(
-            "the schema has {bytes} bytes, at most {SCHEMA_BYTES_MAX} are allowed"
-        )));
-    }
+    stored::check_size(text)?;
     let options = ParsingOptions { allow_dtd: false, nodes_limit: NODES_MAX, ..ParsingOptions::default() };
     let text = text.trim_start_matches('\u{feff}').trim_start();
     let document = Document::parse_with_options(text, options)
@@ -42,10 +37,11 @@ pub(super) fn read(text: &str) -> Result<Schema, SchemaError> {
 
     let files =
         named("file").filter_map(|node| Some((node.attribute("name")?, node.text().unwrap_or_default())));
-    let (mut reader, mut types) =
-        (Reader { files: files.collect(), notes: Default::default() }, BTreeMap::new());
+    let mut reader = Reader::new(files.collect());
+    let mut types = BTreeMap::new();
     for node in named("fieldType").chain(named("fieldtype")) {
         types.insert(needed(node, "name")?, type_of(node, &mut reader)?);
+        reader.check_room().map_err(SchemaError)?;
     }
 
     let name = root.attribute("name").unwrap_or_default();
@@ -155,6 +151,7 @@ fn field_of(
         is_shown_by_name: has_column && !definition.is_stored,
         is_catch_all: name == "*",
         is_point: class.ends_with("PointField"),
+        is_newly_supported: of.is_newly_supported,
         definition,
     })
 }
@@ -167,6 +164,10 @@ fn type_of<'a, 'input>(
     let earlier_notes = reader.notes.clone();
     let kind = match class {
         "StrField" | "UUIDField" | "NestPathField" => Kind::Word,
+        "ICUCollationField" | "CollationField" => {
+            reader.note_stand_in(format!("the field type {class} sorts as a string, by code points"));
+            Kind::Word
+        }
         "BoolField" => Kind::Boolean,
         "TextField" | "SortableTextField" => match analyzers_of(node, reader) {
             Ok(read) => Kind::Text(analyzers.insert(Arc::new(read)).index.summary()),
@@ -186,7 +187,10 @@ fn type_of<'a, 'input>(
             }
         }
     };
-    Ok(Type { node, kind, analyzers })
+
+    let is_newly_supported =
+        std::mem::take(&mut reader.is_newly_supported) && !matches!(kind, Kind::Unsupported(_));
+    Ok(Type { node, kind, analyzers, is_newly_supported })
 }
 
 /// The last part of a class name: `solr.StrField` and `org.apache.solr.schema.StrField` are the same.

@@ -56,6 +56,8 @@ pub(crate) mod later {
     pub const STABLE_TIME: &str = "stable-time";
     /// Replicas of chat record the messages that arrive late, and readers ask for those.
     pub const LATE_MESSAGES: &str = "late-messages";
+    /// Search schemas that are too large for an entry of the metadata are stored compressed.
+    pub const LARGE_SCHEMAS: &str = "large-schemas";
 }
 
 /// The features that the target of a link needs if its source has them.
@@ -73,7 +75,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 13 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 14 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -87,6 +89,7 @@ pub fn own() -> BTreeSet<String> {
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
         .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
         .chain(&[later::CLUSTER_RECORD, later::TYPED_VALUES, later::STABLE_TIME, later::LATE_MESSAGES])
+        .chain(&[later::LARGE_SCHEMAS])
         .map(|name| (*name).to_owned())
         .collect()
 }

@@ -27,7 +27,7 @@ impl Source for Slow {
     type Vnode = Chat;
 
     fn indexes(_: &Metadata, _: usize) -> BTreeMap<String, Wanted> {
-        let wanted = || Wanted { schema: DEFAULT_XML.to_owned(), incarnation: 1 };
+        let wanted = || Wanted { schema: DEFAULT_XML.to_owned(), incarnation: 1, selection: None };
         INDEXES.get().iter().map(|name| ((*name).to_owned(), wanted())).collect()
     }
 
@@ -80,6 +80,12 @@ async fn interrupted(indexes: &'static [&'static str]) -> (Node, Follower<Slow>,
     panic!("no round has ended in the middle of a vnode");
 }
 
+/// The follower reads the definitions only if the metadata has changed.
+fn want(follower: &mut Follower<Slow>, indexes: &'static [&'static str]) {
+    INDEXES.set(indexes);
+    follower.latest = Definitions::of::<Slow>(follower.core.metadata.current(), follower.core.copies());
+}
+
 async fn read_all(follower: &mut Follower<Slow>) {
     for _ in 0..100 {
         follower.round().await.unwrap();
@@ -98,8 +104,8 @@ async fn finish(node: Node, mut follower: Follower<Slow>) -> u64 {
 
 #[actix_rt::test]
 async fn an_index_that_is_created_while_another_is_built_gets_all_documents() {
-    let (node, follower, _) = interrupted(&["other"]).await;
-    INDEXES.set(&["other", "all"]);
+    let (node, mut follower, _) = interrupted(&["other"]).await;
+    want(&mut follower, &["other", "all"]);
     assert_eq!(finish(node, follower).await, MESSAGES);
 }
 
@@ -149,7 +155,7 @@ async fn reading_that_only_waits_ends_too() {
 async fn no_work_is_left_after_the_last_index_is_deleted() {
     let (node, mut follower, partition) = interrupted(&["all"]).await;
     follower.changed.insert(partition);
-    INDEXES.set(&[]);
+    want(&mut follower, &[]);
     follower.round().await.unwrap();
     assert!(follower.changed.is_empty() && follower.reading.is_empty(), "the follower would never wait");
     node.stop(Duration::from_secs(5)).await.unwrap();

@@ -1,14 +1,19 @@
-//! Which versions of the indexes are open. Each schema of an index has a directory of its own, and an old one is kept,
-//! also across a restart, until the current one can answer for all its documents.
+//! Which versions of the indexes are open. A new schema that concerns no field of the documents takes over the files of
+//! the old one. Any other gets a directory of its own, and the old version is kept, also across a restart, until the
+//! current one can answer for all its documents.
 
 use super::Follower;
-use crate::indexing::{OpenIndex, Version, version};
+use crate::indexing::{OpenIndex, Version, version, versions_of};
 use crate::sources::{Source, Wanted};
+use ringwork_core::cluster::metadata::Metadata;
 use ringwork_index::NodeIndex;
 use ringwork_index::node_index::IndexError;
+use ringwork_search::directory;
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause before an index that has failed is built again.
@@ -16,65 +21,182 @@ const BROKEN_FOR: Duration = Duration::from_secs(10);
 /// The digits of a directory's name that stand for the name of the index.
 const NAME_DIGITS: usize = 16;
 
+/// The indexes that a source wants, and the metadata that says so.
+pub(super) struct Definitions {
+    pub(super) metadata: Arc<Metadata>,
+    copies: usize,
+    wanted: BTreeMap<Version, Wanted>,
+}
+
+impl Definitions {
+    pub(super) fn of<S: Source>(metadata: Arc<Metadata>, copies: usize) -> Arc<Self> {
+        let wanted = S::indexes(&metadata, copies).into_iter();
+        let wanted = wanted.map(|(name, wanted)| (version(&name, &wanted.schema), wanted)).collect();
+        Arc::new(Self { metadata, copies, wanted })
+    }
+
+    /// Whether the index existed, and had no bucket.
+    fn had_no_bucket(&self, name: &str, wanted: &Wanted) -> bool {
+        let created = wanted.selection.as_ref().map(|selection| selection.created);
+        self.wanted.range(versions_of(name)).next().is_none()
+            && directory::index(&self.metadata, name).is_ok_and(|entry| Some(entry.incarnation) == created)
+    }
+}
+
 impl<S: Source> Follower<S> {
+    /// Reads the definitions if they have changed. Returns whether they have.
+    fn read_definitions(&mut self) -> bool {
+        let metadata = self.core.metadata.current();
+        let copies = self.core.copies();
+        let is_changed = !Arc::ptr_eq(&metadata, &self.latest.metadata) || copies != self.latest.copies;
+        if is_changed {
+            self.latest = Definitions::of::<S>(metadata, copies);
+        }
+        is_changed
+    }
+
     /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
     pub(super) fn open_and_close(&mut self) -> Result<(), IndexError> {
-        let metadata = self.core.metadata.current();
-        let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.copies())
-            .into_iter()
-            .map(|(name, wanted)| (version(&name, &wanted.schema), wanted))
-            .collect();
+        self.read_definitions();
+        let definitions = self.latest.clone();
+        let before = std::mem::replace(&mut self.applied, definitions.clone());
 
         let mut is_changed = false;
         self.broken.retain(|_, since| self.begun < *since + BROKEN_FOR);
-        for (current, Wanted { schema, incarnation }) in &wanted {
-            let is_open =
-                self.indexes.all().get(current).is_some_and(|open| open.incarnation == *incarnation);
-            if is_open || self.broken.contains_key(current) {
-                continue;
+        for (current, wanted) in &definitions.wanted {
+            if !self.is_open(current, wanted) && !self.broken.contains_key(current) {
+                self.open_current(current, wanted, before.had_no_bucket(&current.0, wanted))?;
+                is_changed = true;
             }
-
-            for earlier_schema in self.closed_schemas(current) {
-                self.open(&version(&current.0, &earlier_schema), &earlier_schema, *incarnation)?;
-            }
-            self.open(current, schema, *incarnation)?;
-            // The new index also lacks the keys that were already read for the others.
-            self.reading.clear();
-            is_changed = true;
+            self.select(&current.0, wanted)?;
         }
 
-        if self.close_all_but(&wanted) || is_changed {
+        if self.close_all_but(&definitions.wanted) || is_changed {
             self.remove_leftovers();
         }
         Ok(())
     }
 
-    fn open(&mut self, version: &Version, schema: &str, incarnation: u64) -> Result<(), IndexError> {
-        // Close an earlier index of this name first: it has other documents but uses the same files.
-        self.indexes.change(|all| all.remove(version));
-
-        let place = self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
-        let size = self.core.ring.load().size();
-        let open = NodeIndex::open(place.as_deref(), schema)
-            .and_then(|(index, notes)| OpenIndex::new(index, notes, incarnation, size));
-        let opened = open.map(|open| drop(self.indexes.change(|all| all.insert(version.clone(), open))));
-        self.isolate(version, opened)
+    fn is_open(&self, version: &Version, wanted: &Wanted) -> bool {
+        self.indexes.all().get(version).is_some_and(|open| open.is_of(wanted))
     }
 
-    /// The other schemas of an index that have a directory, if no version is open. They were open until the node
-    /// stopped, and so have all changes that were confirmed to the vnodes.
-    fn closed_schemas(&self, current: &Version) -> Vec<String> {
-        let is_any_open = self.indexes.all().keys().any(|(name, _)| *name == current.0);
+    fn open_current(&mut self, current: &Version, wanted: &Wanted, is_first: bool) -> Result<(), IndexError> {
+        for (schema, directory) in self.closed_schemas(&current.0) {
+            self.open(&version(&current.0, &schema), &schema, Some(directory), wanted)?;
+        }
+        if self.is_open(current, wanted)
+            || self.broken.contains_key(current)
+            || self.take_over(current, wanted)
+        {
+            return Ok(());
+        }
+
+        self.open(current, &wanted.schema, self.directory_of(current), wanted)?;
+        self.indexes.change(|all| {
+            if let Some(attachments) = all.get_mut(current).and_then(|open| open.attachments.as_mut())
+                && is_first
+            {
+                attachments.begin_first_build(self.begun);
+            }
+        });
+        Ok(())
+    }
+
+    fn open(
+        &mut self,
+        version: &Version,
+        schema: &str,
+        directory: Option<PathBuf>,
+        wanted: &Wanted,
+    ) -> Result<(), IndexError> {
+        // Close an earlier index of this name first: it has other documents but uses the same files.
+        self.indexes.change(|all| all.remove(version));
+        // The new index also lacks the keys that were already read for the others.
+        self.reading.clear();
+
+        let size = self.core.ring.load().size();
+        let open = NodeIndex::open(directory.as_deref(), schema)
+            .and_then(|opened| OpenIndex::new(opened, directory.clone(), wanted, size));
+        let opened = open.map(|open| drop(self.indexes.change(|all| all.insert(version.clone(), open))));
+        self.isolate_at(version, directory, opened)
+    }
+
+    /// Lets schemas that have arrived during a round take over. A document with a new field follows its schema at once,
+    /// and an index that had taken it under the old schema would need a rebuild.
+    pub(super) fn follow_schemas(&mut self) {
+        if !self.read_definitions() {
+            return;
+        }
+        for (current, wanted) in &self.latest.wanted {
+            self.take_over(current, wanted);
+        }
+    }
+
+    /// Gives the wanted schema to an open version whose documents it does not concern. Returns whether there was one.
+    fn take_over(&self, current: &Version, wanted: &Wanted) -> bool {
+        let mut others: Vec<_> = {
+            let all = self.indexes.all();
+            let others = all.range(versions_of(&current.0)).filter(|(_, open)| open.is_of(wanted));
+            let others = others.filter(|_| !all.contains_key(current));
+            others.map(|(version, open)| (open.read.len(), version.clone(), open.index.clone())).collect()
+        };
+        others.sort_by_key(|(vnodes_read, ..)| std::cmp::Reverse(*vnodes_read));
+
+        let taken =
+            others.into_iter().find_map(|(_, old, index)| Some((old, index.with_schema(&wanted.schema)?)));
+        let Some((old, index)) = taken else { return false };
+        self.indexes.change(|all| {
+            let open = all.remove(&old).map(|open| OpenIndex { index: Arc::new(index), ..open });
+            all.extend(open.map(|open| (current.clone(), open)));
+        });
+        true
+    }
+
+    /// Gives all versions of an index the wanted buckets.
+    fn select(&mut self, name: &str, wanted: &Wanted) -> Result<(), IndexError> {
+        let changes: Vec<_> = self.indexes.change(|all| {
+            let versions = all.range_mut(versions_of(name)).filter(|(_, open)| open.is_of(wanted));
+            versions.map(|(version, open)| (version.clone(), open.select(wanted, self.begun))).collect()
+        });
+
+        for (version, is_changed) in changes {
+            // A vnode that is partly read has been read for other buckets.
+            if matches!(is_changed, Ok(true)) {
+                self.reading.clear();
+            }
+            self.isolate(&version, is_changed.map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// The directory of an open version, or a free one for a new version. `None` for indexes in memory.
+    pub(super) fn directory_of(&self, version: &Version) -> Option<PathBuf> {
+        let all = self.indexes.all();
+        if let Some(open) = all.get(version) {
+            return open.directory.clone();
+        }
+
+        // A directory keeps its name when another schema takes it over.
+        let parent = self.indexes.directory.as_ref()?;
+        let mut names =
+            (0..=all.len() as u64).map(|step| directory_name(&version.0, version.1.wrapping_add(step)));
+        let is_free = |path: &PathBuf| all.values().all(|open| open.directory.as_ref() != Some(path));
+        names.find_map(|name| Some(parent.join(name)).filter(is_free))
+    }
+
+    /// The schemas of an index that have a directory, if no version is open. They were open until the node stopped, and
+    /// so have all changes that were confirmed to the vnodes.
+    fn closed_schemas(&self, index: &str) -> BTreeMap<String, PathBuf> {
+        let is_any_open = self.indexes.all().range(versions_of(index)).next().is_some();
         let Some(directory) = self.indexes.directory.as_ref().filter(|_| !is_any_open) else {
-            return Vec::new();
+            return BTreeMap::new();
         };
 
-        let own = directory_name(current);
+        let own = directory_name(index, 0);
         let schema_in = |entry: std::fs::DirEntry| {
-            let name = entry.file_name().into_string().ok()?;
-            let is_other_version = name != own && name.starts_with(&own[..NAME_DIGITS]);
-            let schema = is_other_version.then(|| NodeIndex::stored_schema(&entry.path()))??;
-            (directory_name(&version(&current.0, &schema)) == name).then_some(schema)
+            let is_of_index = entry.file_name().to_str()?.starts_with(&own[..NAME_DIGITS]);
+            Some((is_of_index.then(|| NodeIndex::stored_schema(&entry.path()))??, entry.path()))
         };
         std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(schema_in).collect()
     }
@@ -110,9 +232,9 @@ impl<S: Source> Follower<S> {
     /// Removes the files of indexes that are no longer open.
     fn remove_leftovers(&self) {
         let Some(directory) = &self.indexes.directory else { return };
-        let kept: BTreeSet<String> = self.indexes.all().keys().map(directory_name).collect();
+        let kept = BTreeSet::from_iter(self.indexes.all().values().filter_map(|open| open.directory.clone()));
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-            if !entry.file_name().to_str().is_some_and(|name| kept.contains(name)) {
+            if !kept.contains(&entry.path()) {
                 // On failure, the next change retries.
                 let _ = std::fs::remove_dir_all(entry.path());
             }
@@ -121,7 +243,7 @@ impl<S: Source> Follower<S> {
 }
 
 /// The name of an index's directory. It is a hash, because bucket names can contain characters invalid in file names.
-pub(super) fn directory_name((name, schema): &Version) -> String {
+fn directory_name(name: &str, schema: u64) -> String {
     let mut hasher = SipHasher13::new();
     hasher.write(name.as_bytes());
     format!("{:016x}{schema:016x}", hasher.finish())

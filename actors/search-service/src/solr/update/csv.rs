@@ -1,6 +1,7 @@
 //! Makes documents of CSV: the first line names the fields, and each further one is a document.
 
 use super::super::Parameters;
+use super::notation::Notation;
 use super::rows::{Cell, Dialect, Rows, after_lines, separator_of};
 use super::{Command, Sink};
 use ringwork_core::internal::reason::at_line;
@@ -8,6 +9,7 @@ use ringwork_http::front::Problem;
 use ringwork_search::document::append;
 use ringwork_search::document::block::Nested;
 use ringwork_search::limits::VALUES_MAX;
+use ringwork_search::schema::Schema;
 use ringwork_search::value::shown;
 
 /// What becomes of the cells of a column.
@@ -28,7 +30,12 @@ fn detail(problem: Problem) -> String {
     problem.detail().to_owned()
 }
 
-pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Result<(), String> {
+pub(super) fn read(
+    text: &str,
+    parameters: &Parameters,
+    schema: &Schema,
+    sink: Sink<'_>,
+) -> Result<(), String> {
     let skipped = parameters.count("skipLines", 0).map_err(detail)?;
     let text = after_lines(text, skipped);
     let (usual, is_named) = separator_of(text.as_bytes());
@@ -45,6 +52,8 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         .filter_map(|(name, value)| Some((name.strip_prefix("literal.")?, value)))
         .collect();
 
+    let definitions = Vec::from_iter(columns.iter().map(|column| schema.definition(&column.name)));
+    let mut notation = Notation::of(parameters)?;
     let mut has_warned = false;
     while let Some((line, row)) = rows.next_row()? {
         let (at, is_blank) = (|why: String| at_line(line, why), |cell: &Cell| cell.text().trim().is_empty());
@@ -63,8 +72,11 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         let mut document = Nested::default();
         for (number, (column, cell)) in (1..).zip(columns.iter().zip(&row)) {
             if !column.name.is_empty() {
-                let values = column.values(cell).map_err(at)?.into_iter();
-                values.for_each(|value| append(&mut document.fields, column.name.clone(), value.into()));
+                for value in column.values(cell).map_err(at)? {
+                    let value = notation.converted(value, definitions[number - 1]);
+                    let value = value.map_err(|why| at(format!("field {:?}: {why}", shown(&column.name))))?;
+                    append(&mut document.fields, column.name.clone(), value.into());
+                }
             } else if !column.is_skipped && !is_blank(cell) && !std::mem::replace(&mut has_warned, true) {
                 sink(Command::Warn(format!("column {number} has no name, so its values are left out")))?;
             }
@@ -74,7 +86,7 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         });
         sink(Command::Add { document, edits: Vec::new(), overwrite: None }).map_err(at)?;
     }
-    Ok(())
+    notation.assumed_separator().map_or(Ok(()), |separator| sink(Command::AssumedSeparator(separator)))
 }
 
 /// Files that were joined have their header again, perhaps after a byte order mark.

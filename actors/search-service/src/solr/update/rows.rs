@@ -95,7 +95,7 @@ pub(crate) struct Cell {
 
 impl Cell {
     /// The input is UTF-8, and only ASCII is taken out of it.
-    pub(super) fn text(&self) -> std::borrow::Cow<'_, str> {
+    pub(crate) fn text(&self) -> std::borrow::Cow<'_, str> {
         String::from_utf8_lossy(&self.bytes)
     }
 }
