@@ -48,6 +48,7 @@ if [ $# -eq 0 ]; then
   cargo build --release --features entities --bin ringwork --example shop --example bank --example notes
   tests/drills/availability.py "$release/examples/notes"
   tests/drills/contention.py "$release/ringwork"
+  tests/drills/search_changes.py "$release/ringwork" changes
   tests/manual/event_source.py "$release/ringwork"
   (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
   tests/drills/method.py "$release/ledger"
