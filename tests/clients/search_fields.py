@@ -37,13 +37,13 @@ for _ in range(600):
 assert keys(presort=b"key") == "abc"
 assert keys(sort="rank_i asc") == "bca"
 assert keys(sort="rank_i asc", start=1, rows=1) == "c"
-assert keys(rows=0) == keys(start=3) == ""
+assert keys(rows=0) == keys(start=3) == keys(start=2**32 - 1) == ""
 assert keys(filter="rank_i:2") == "c"
 assert keys("red blue", df="colour_ss", op="or", presort=b"key") == "abc"
 assert keys("red blue", df="colour_ss", op="and") == "b"
 assert keys("red blue", df="colour_ss", presort=b"score")[0] == "b"
 assert client.fulltext_search("fields", "rank_i:2", fl=[b"rank_i"])["docs"] == [{"rank_i": "2"}]
 
-for wrong in [{"presort": b"size"}, {"presort": b"key", "sort": "rank_i asc"}, {"op": "xor"}, {"start": 2**32 - 1}]:
+for wrong in [{"presort": b"size"}, {"presort": b"key", "sort": "rank_i asc"}, {"op": "xor"}]:
     assert is_refused(**wrong), wrong
 print("the fields of a search over protocol buffers are obeyed")

@@ -329,6 +329,7 @@ fn ids_and_fields_are_guessed() {
             let answer = node.ask("POST", "/solr/any/update/extract?commit=true", text);
             assert_eq!(answer.status, 200, "{}", answer.body);
         }
+        assert!(node.ask("POST", "/solr/any/update/csv", "ID\n7").body.contains("in another case"));
         wait_until("both are found", || {
             node.ask("GET", "/solr/any/select?q=content:(2024+words)", "").json()["response"]["numFound"] == 2
         });

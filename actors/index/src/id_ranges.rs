@@ -6,7 +6,6 @@ use tantivy::schema::Field;
 use tantivy::{BitSet, Searcher, Term};
 
 /// The ids between two bounds, in the order of their bytes.
-#[doc(hidden)]
 pub type IdRange = Range<Vec<u8>>;
 
 pub(crate) fn query(id: Field, ranges: &[IdRange]) -> Box<dyn Query> {

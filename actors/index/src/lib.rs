@@ -34,8 +34,12 @@ mod words;
 mod writer_files;
 
 pub use deadline::TimeIsOver;
-#[doc(hidden)]
-pub use id_ranges::IdRange;
 pub use node_index::{IndexError, NodeIndex};
 pub use search::Reading;
 pub use words::{query_words, words_of};
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::id_ranges::IdRange;
+}

@@ -57,8 +57,8 @@ struct Payload {
 
 /// One full-text index on this node.
 pub struct NodeIndex {
-    /// `None` for an index in memory. It comes first, so that the files are closed before the writer is dropped.
-    files: Option<Arc<OpenFiles>>,
+    /// `None` for an index in memory. An index that takes another schema hands them on, and the last one closes them.
+    files: Option<Arc<WriterFiles>>,
     pub(crate) schema: Schema,
     schema_text: String,
     index: Index,
@@ -85,12 +85,9 @@ fn check_files(index: &Index) -> Result<(), IndexError> {
     damaged.map_or(Ok(()), |file| Err(IndexError(format!("{} is damaged", file.display()))))
 }
 
-/// The files of an index, which it hands on when it takes another schema.
-struct OpenFiles(WriterFiles);
-
-impl Drop for OpenFiles {
+impl Drop for NodeIndex {
     fn drop(&mut self) {
-        self.0.close();
+        self.files.take().and_then(Arc::into_inner).iter().for_each(WriterFiles::close);
     }
 }
 
@@ -149,7 +146,7 @@ impl NodeIndex {
     /// index can be opened again at its last commit.
     #[doc(hidden)]
     pub fn has_lacked_room(&self) -> bool {
-        self.files.as_ref().is_some_and(|files| files.0.has_lacked_room())
+        self.files.as_ref().is_some_and(|files| files.has_lacked_room())
     }
 
     /// `searched` is the same index as searches read it.
@@ -185,7 +182,7 @@ impl NodeIndex {
             schema,
             schema_text: schema_text.to_owned(),
             index,
-            files: files.map(|files| Arc::new(OpenFiles(files))),
+            files: files.map(Arc::new),
             reader,
             field_names: Mutex::new(field_names),
             columns: Arc::default(),
@@ -384,7 +381,7 @@ impl NodeIndex {
     /// Lets searches use the parts that merges have made. Until then the old ones keep their disk space and memory.
     fn follow_merges(&self) -> Result<(), IndexError> {
         // The list of parts is stored with all slots, and takes too long to parse for every commit without changes.
-        if self.files.as_ref().is_some_and(|files| !files.0.take_changed()) {
+        if self.files.as_ref().is_some_and(|files| !files.take_changed()) {
             return Ok(());
         }
 

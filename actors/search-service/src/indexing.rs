@@ -240,8 +240,11 @@ impl Indexes {
 
     fn earlier(&self, asked: &AskEarlier, now: Moment) -> Option<EarlierIncarnations> {
         let all = self.all();
-        let mut versions = all.range(versions_of(&asked.index));
-        versions.find_map(|(_, open)| open.attachments.as_ref()?.answer(asked, &open.views, now))
+        let answer = |open: &OpenIndex| {
+            open.attachments.as_ref()?.answer(asked, &open.views, !open.ready.is_empty(), now)
+        };
+        let answers = all.range(versions_of(&asked.index)).filter_map(|(_, open)| answer(open));
+        answers.max_by_key(|answer| answer.offers.len())
     }
 
     fn find(&self, mut search: Search, details: &Details, attempt: &Attempt) -> Result<Found, SearchFailure> {

@@ -6,8 +6,8 @@ pub(super) use includes::{has_includes, with_includes};
 
 use quick_xml::escape::{escape, partial_escape};
 use ringwork_search::document::values_of;
+use ringwork_search::internal::packed_schema;
 use ringwork_search::limits::SCHEMA_BYTES_MAX;
-use ringwork_search::schema::stored;
 use ringwork_search::value::{shown, text_of};
 use roxmltree::{Document, Node};
 use serde_json::Value as Json;
@@ -68,7 +68,7 @@ pub(super) fn with_files(text: &str, read: impl Fn(&str) -> Option<String>) -> (
     let fits = |text: String| {
         let text = compacted(text);
         text.len() <= SCHEMA_BYTES_MAX
-            || stored::packed(&text).is_ok_and(|it| it.len() <= WITH_LISTS_BYTES_MAX)
+            || packed_schema(&text).is_ok_and(|it| it.len() <= WITH_LISTS_BYTES_MAX)
     };
     while !fits(whole(&files))
         && let Some(largest) = files.keys().max_by_key(|name| files[*name].len()).cloned()

@@ -5,7 +5,7 @@
 use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
 use super::indexing::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use ringwork_cluster::context::losses;
 use ringwork_cluster::request::is_supported;
@@ -233,10 +233,15 @@ impl Searcher {
             self.core.ask_node::<_, EarlierIncarnations>(*node, EARLIER_SERVICE, &asked, EARLIER_WITHIN)
         });
 
-        let answers = join_all(answers).await.into_iter().flatten();
+        // A node that does not answer may have finished the buckets.
+        let Ok(answers) = try_join_all(answers).await else { return Vec::new() };
         let is_late =
             |answer: &EarlierIncarnations| Duration::from_millis(answer.reading_for_ms) >= ATTACHED_WITHIN;
-        answers.filter(|answer| is_due || is_late(answer)).flat_map(|answer| answer.incarnations).collect()
+        if is_due || answers.iter().any(is_late) {
+            EarlierIncarnations::acceptable(&answers)
+        } else {
+            Vec::new()
+        }
     }
 
     /// Whether any member runs a module, even one that is down. The data of other modules is not searched.

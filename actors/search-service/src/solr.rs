@@ -25,7 +25,7 @@ mod update;
 
 pub(super) use update::ASSUMED_SEPARATOR;
 pub use update::read_update;
-pub(super) use update::rows::{Dialect, Rows, separator_of};
+pub(super) use update::rows::{Dialect, Rows, first_row_bytes, separator_of};
 pub(super) use update::xml::declared_encoding;
 
 use super::SearchNode;
@@ -79,6 +79,12 @@ pub(super) fn directory_problem(error: &DirectoryError) -> Problem {
         ),
         DirectoryError::UnknownSchema(_) => Problem::not_found("unknown-schema", why),
         DirectoryError::SchemaInUse(_) => Problem::conflict("schema-in-use", why),
+        DirectoryError::Entry(refusal) if refusal.is_full() => Problem::bad_request(
+            "bad-index",
+            format!(
+                "{why}. All schemas share this room; '{PROGRAM} search schema delete NAME' removes an unused one"
+            ),
+        ),
         _ => Problem::bad_request("bad-index", why),
     }
 }

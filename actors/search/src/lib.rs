@@ -22,3 +22,9 @@ pub mod request;
 pub mod schema;
 pub mod similar;
 pub mod value;
+
+/// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::schema::stored::packed as packed_schema;
+}

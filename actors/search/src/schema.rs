@@ -3,8 +3,7 @@
 
 pub mod analyzer;
 mod changes;
-#[doc(hidden)]
-pub mod stored;
+pub(crate) mod stored;
 mod xml;
 
 use analyzer::Analyzer;

@@ -27,6 +27,7 @@ fn a_large_schema_in_several_files_is_searched_with_the_nearest_filters() {
     write("german/fields.xml", &String::from_iter(fields));
     write("german/letters.txt", "# Umlauts\r\n\"\\u00fc\" => \"ue\"\r\n");
     write("german/kept.txt", "e-mail\n");
+    std::fs::write(directory.path().join("german/latin.txt"), b"f\xfcr\n").unwrap();
     write("german/huge.txt", &"one, two\n".repeat(100_000));
     write(
         "types.xml",
@@ -34,6 +35,7 @@ fn a_large_schema_in_several_files_is_searched_with_the_nearest_filters() {
            <charFilter class="solr.MappingCharFilterFactory" mapping="german/letters.txt"/>
            <tokenizer class="solr.WhitespaceTokenizerFactory"/><filters/>
            <filter class="solr.WordDelimiterGraphFilterFactory" protected="german/kept.txt"/>
+           <filter class="solr.StopFilterFactory" words="german/latin.txt"/>
            <filter class="solr.ManagedStopFilterFactory" managed="${solr.core.name}"/>
            <filter class="solr.SynonymGraphFilterFactory" synonyms="german/huge.txt"/>
            <filter class="solr.ICUFoldingFilterFactory"/></analyzer></fieldType></types>"#,
@@ -46,7 +48,12 @@ fn a_large_schema_in_several_files_is_searched_with_the_nearest_filters() {
     with_shop(|node| {
         assert!(node.ask("PUT", "/search/schema/large", text).body.contains("search schema put"));
         let notes = run(node, &["schema", "put", "large", &schema]).unwrap();
-        for said in ["managedstop is left out", "icufolding is", "you do not use: german/huge.txt"] {
+        for said in [
+            "managedstop is left out",
+            "latin.txt: the input is not text",
+            "icufolding is",
+            "you do not use: german/huge.txt",
+        ] {
             assert!(notes.contains(said), "{notes}");
         }
         assert!(run(node, &["schema", "get", "large"]).unwrap().contains("words_1999_*"));

@@ -307,6 +307,7 @@ mod tests {
         assert_eq!(parts(b"sku;city\n1;Reno\n2;Boise, ID").unwrap(), ["2 1;Reno", "3 2;Boise, ID"]);
         assert_eq!(parts(b"id,\"a\n(b)\"\n1,2\n3,4").unwrap(), ["3 1,2", "4 3,4"]);
         assert_eq!(parts(b"word\na; b\nc").unwrap(), ["2 a; b", "3 c"]);
+        assert_eq!(parts(b"\"Prices\r\nof March\";\r\n\"a\n(b)\";id\n1;2").unwrap(), ["5 1;2"]);
         assert_eq!(parts(b"id,,\n1,2,3").unwrap(), ["2 1,2,3"]);
 
         let titled = b"[Draft];\n\nsku;a\n1;2";

@@ -8,6 +8,7 @@ use ringwork_server::command::client::{
 };
 use ringwork_server::command::source;
 use serde_json::Value;
+use std::cell::RefCell;
 use std::io::Write;
 use std::path::{Component, Path};
 
@@ -17,7 +18,7 @@ pub(super) async fn run(
     node: &NodeArguments,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let (text, left_out) = read_schema(file)?;
+    let (text, own_notes) = read_schema(file)?;
 
     let client = node.client()?;
     let path = format!("/search/schema/{}?report=true", percent_encode(name));
@@ -26,7 +27,7 @@ pub(super) async fn run(
     let mut report = checked(&client, answer)?;
 
     if let Some(notes) = report["notes"].as_array_mut() {
-        notes.extend(notes_on(&left_out).map(Value::from));
+        notes.extend(own_notes.into_iter().map(Value::from));
     }
     if node.json {
         return write_line(output, &json_line(&report));
@@ -35,7 +36,8 @@ pub(super) async fn run(
     notes.try_for_each(|note| write_line(output, &format!("note: {}", printable(note))))
 }
 
-fn read_schema(file: &Path) -> Result<(String, LeftOut), CliError> {
+/// Also returns notes on the lists that are left out.
+fn read_schema(file: &Path) -> Result<(String, Vec<String>), CliError> {
     let read = |file: &Path| source::read_text(file, UPLOAD_BYTES_MAX as u64);
     let directory = file.parent().unwrap_or(Path::new(""));
     let included = |path: &Path| read(&directory.join(path)).map_err(|error| error.to_string());
@@ -43,6 +45,7 @@ fn read_schema(file: &Path) -> Result<(String, LeftOut), CliError> {
 
     // Solr looks for lists in the directory of its configuration, which may have a directory for each schema.
     let own_name = directory.join(".").canonicalize().ok().and_then(|own| Some(own.file_name()?.to_owned()));
+    let unreadable = RefCell::new(Vec::new());
     let list = |name: &str| {
         let path = Path::new(name);
         if name == source::STANDARD_INPUT
@@ -50,10 +53,18 @@ fn read_schema(file: &Path) -> Result<(String, LeftOut), CliError> {
         {
             return None;
         }
-        let from_above = || read(&directory.join(".").join(path.strip_prefix(own_name.as_ref()?).ok()?)).ok();
-        read(&directory.join(path)).ok().or_else(from_above)
+        let from_above = own_name.as_ref().and_then(|own| path.strip_prefix(own).ok());
+        let found = [Some(path), from_above]
+            .into_iter()
+            .flatten()
+            .map(|path| directory.join(".").join(path))
+            .find(|path| path.is_file())?;
+        read(&found).map_err(|error| unreadable.borrow_mut().push(format!("{name}: {error}"))).ok()
     };
-    Ok(with_files(&text, list))
+
+    let (text, left_out) = with_files(&text, list);
+    let unreadable = unreadable.into_inner().into_iter().map(|why| format!("a list is left out: {why}"));
+    Ok((text, notes_on(&left_out).chain(unreadable).collect()))
 }
 
 fn notes_on(left_out: &LeftOut) -> impl Iterator<Item = String> {

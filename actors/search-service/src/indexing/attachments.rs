@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::ids::Partition;
 use ringwork_core::wire::{Wire, codec};
-use ringwork_index::IdRange;
+use ringwork_index::internal::IdRange;
 use ringwork_platform::time::Moment;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -31,10 +31,23 @@ pub(crate) struct AskEarlier {
 /// What it can search meanwhile.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct EarlierIncarnations {
-    /// The latest one first. There are none if the node has another reason not to answer.
-    pub(crate) incarnations: Vec<u64>,
+    /// Each with its keys, the latest one first.
+    pub(super) offers: Vec<(u64, KeySet)>,
+    /// The keys that the node has read completely. Searches may have found them already.
+    finished: KeySet,
     /// The time since the last change of the buckets.
     pub(crate) reading_for_ms: u64,
+}
+
+impl EarlierIncarnations {
+    /// The offers that lack no bucket which any of these nodes has finished. A node that was away offers the index as
+    /// it was long ago, and would otherwise make a bucket disappear again.
+    pub(crate) fn acceptable(answers: &[Self]) -> Vec<u64> {
+        let lacks_none =
+            |keys: &KeySet| answers.iter().all(|answer| answer.finished.without(keys).is_empty());
+        let offers = answers.iter().flat_map(|answer| &answer.offers);
+        offers.filter(|(_, keys)| lacks_none(keys)).map(|(incarnation, _)| *incarnation).collect()
+    }
 }
 
 impl Wire for AskEarlier {}
@@ -60,8 +73,6 @@ struct Earlier {
     incarnation: u64,
     /// The keys that were attached after it.
     lacks: KeySet,
-    /// Whether this node has finished a later one. It then still answers for this one, but leads no search to it.
-    is_superseded: bool,
 }
 
 /// Which items an index has, and which it has yet to read. It is stored with each commit.
@@ -110,11 +121,8 @@ impl Attachments {
 
     /// Notes that the index had no bucket before these.
     pub(super) fn begin_first_build(&mut self, now: Moment) {
-        self.earlier = vec![Earlier {
-            incarnation: !self.selection.created,
-            lacks: self.selection.keys.clone(),
-            is_superseded: false,
-        }];
+        self.earlier =
+            vec![Earlier { incarnation: !self.selection.created, lacks: self.selection.keys.clone() }];
         self.is_first_build = true;
         self.changed_at = Some(now);
     }
@@ -143,7 +151,7 @@ impl Attachments {
 
         // A selection with a detached bucket cannot be searched any more.
         let replaced = std::mem::replace(&mut self.incarnation, incarnation);
-        self.earlier.push(Earlier { incarnation: replaced, lacks: KeySet::default(), is_superseded: false });
+        self.earlier.push(Earlier { incarnation: replaced, lacks: KeySet::default() });
         self.earlier.retain(|it| it.incarnation != incarnation && detached.without(&it.lacks).is_empty());
         for earlier in &mut self.earlier {
             earlier.lacks = earlier.lacks.with(&attached).without(&detached);
@@ -167,17 +175,7 @@ impl Attachments {
             self.missing = KeySet::default();
             self.unread = KeySet::default();
         }
-        if is_built && std::mem::take(&mut self.is_first_build) {
-            let empty = self.earlier.iter_mut().filter(|earlier| earlier.lacks == self.selection.keys);
-            empty.for_each(|earlier| earlier.is_superseded = true);
-        }
-        if !self.is_reading() {
-            self.earlier.iter_mut().for_each(|earlier| earlier.is_superseded = true);
-        }
-    }
-
-    fn is_reading(&self) -> bool {
-        !self.missing.is_empty() || self.is_first_build
+        self.is_first_build &= !is_built;
     }
 
     /// The incarnations for which the index can answer once it is committed, the latest one first.
@@ -191,27 +189,30 @@ impl Attachments {
         self.missing.is_empty().then(|| View::whole(self.incarnation)).into_iter().chain(earlier).collect()
     }
 
-    /// `views` are those that searches get now.
+    /// `views` are those that searches get now. `is_ready` says whether any partition can be searched.
     pub(super) fn answer(
         &self,
         asked: &AskEarlier,
         views: &[View],
+        is_ready: bool,
         now: Moment,
     ) -> Option<EarlierIncarnations> {
-        // A node that only waits for its vnodes must not lead a search to buckets as they were long ago.
-        let is_current = self.incarnation == asked.incarnation;
-        if self.selection.created != asked.created || is_current && !self.is_reading() {
+        if self.selection.created != asked.created {
             return None;
         }
 
-        let is_superseded = |view: &&View| {
-            self.earlier.iter().any(|it| it.incarnation == view.incarnation && it.is_superseded)
+        let keys = &self.selection.keys;
+        let offer = |view: &View| {
+            let earlier = self.earlier.iter().find(|earlier| earlier.incarnation == view.incarnation);
+            (view.incarnation, earlier.map_or_else(|| keys.clone(), |earlier| keys.without(&earlier.lacks)))
         };
-        let views = views.iter().filter(|view| !is_superseded(view));
+        let has_finished_nothing = self.is_first_build || self.earlier.is_empty() && !is_ready;
         let reading_for_ms = self.changed_at.map_or(u64::MAX, |at| now.saturating_sub(at).as_millis() as u64);
+
         Some(EarlierIncarnations {
-            incarnations: views.map(|view| view.incarnation).filter(|it| *it != asked.incarnation).collect(),
-            reading_for_ms: if is_current { reading_for_ms } else { 0 },
+            offers: views.iter().filter(|view| view.incarnation != asked.incarnation).map(offer).collect(),
+            finished: if has_finished_nothing { KeySet::default() } else { keys.without(&self.missing) },
+            reading_for_ms: if self.incarnation == asked.incarnation { reading_for_ms } else { 0 },
         })
     }
 }
@@ -283,32 +284,46 @@ mod tests {
         assert_views(&attachments, &[]);
     }
 
-    #[test]
-    fn only_a_node_that_is_reading_offers_an_earlier_selection() {
-        let mut attachments = Attachments::new(incarnation("a"), selection("a"));
-        let offered = |attachments: &Attachments, created| {
-            let asked = AskEarlier {
-                source: "kv".into(),
-                index: "i".into(),
-                created,
-                incarnation: incarnation("ab"),
-            };
-            attachments.answer(&asked, &attachments.views(), Moment::ZERO).map(|it| it.incarnations)
-        };
+    /// What a search for `ab` goes on with.
+    fn acceptable(nodes: &[&Attachments], created: u64) -> Vec<u64> {
+        let asked =
+            AskEarlier { source: "kv".into(), index: "i".into(), created, incarnation: incarnation("ab") };
+        let answers = nodes.iter().filter_map(|node| node.answer(&asked, &node.views(), true, Moment::ZERO));
+        EarlierIncarnations::acceptable(&Vec::from_iter(answers))
+    }
 
+    fn with_first(buckets: &str) -> Attachments {
+        let mut attachments = Attachments::new(incarnation(buckets), selection(buckets));
         attachments.begin_first_build(Moment::ZERO);
+        attachments
+    }
+
+    #[test]
+    fn a_search_goes_back_only_to_the_last_buckets_that_were_finished() {
+        let mut attachments = with_first("a");
         finish(&mut attachments);
 
         change(&mut attachments, "ab");
-        assert_eq!(offered(&attachments, 0), Some(vec![incarnation("a")]));
-        assert_eq!(offered(&attachments, 1), None, "the index was deleted and created again");
+        assert_eq!(acceptable(&[&attachments], 0), [incarnation("a")]);
+        assert!(acceptable(&[&attachments], 1).is_empty(), "the index was deleted and created again");
         finish(&mut attachments);
-        assert_eq!(offered(&attachments, 0), None);
+        assert!(acceptable(&[&attachments], 0).is_empty());
 
         // What is left of the index once a bucket is detached is not the index without any bucket.
         for buckets in ["bc", "abc", "ab"] {
             change(&mut attachments, buckets);
         }
-        assert_eq!(offered(&attachments, 0), Some(Vec::new()));
+        assert!(acceptable(&[&attachments], 0).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_was_away_takes_no_bucket_out_of_searches() {
+        let returned = with_first("ab");
+        assert_eq!(acceptable(&[&returned], 0), [!0]);
+
+        let mut healthy = with_first("a");
+        finish(&mut healthy);
+        change(&mut healthy, "ab");
+        assert_eq!(acceptable(&[&returned, &healthy], 0), [incarnation("a")]);
     }
 }

@@ -14,7 +14,8 @@ use ringwork_search::directory::{self, DirectoryError};
 use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::Edit;
 use ringwork_search::document::values_of;
-use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError, stored};
+use ringwork_search::internal::packed_schema;
+use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
 use ringwork_search::value::{self, shown, text_of};
 use roxmltree::{Document, Node};
 use serde_json::{Value as Json, json};
@@ -241,7 +242,7 @@ impl Guesses {
 
         let edit = move |text: &str, room: SchemaRoom| {
             let text = compacted(self.added_to(text)?);
-            room.check(&text).and_then(|()| stored::packed(&text)).map(|_| text).map_err(|why| {
+            room.check(&text).and_then(|()| packed_schema(&text)).map(|_| text).map_err(|why| {
                 format!(
                     "there is no room for further guessed fields: {why}. Add a dynamic field whose pattern matches \
                      their names, such as attribute_*"

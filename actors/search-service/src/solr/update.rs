@@ -371,6 +371,13 @@ impl Body {
                         warnings
                             .insert(format!("the index sets the field {ROOT}, so its values are left out"));
                     }
+                    let key = &self.schema.unique_key;
+                    let gets_random_id = id.is_none() && self.schema.guesses_fields();
+                    if gets_random_id && document.fields.keys().any(|name| name.eq_ignore_ascii_case(key)) {
+                        warnings.insert(format!(
+                            "documents without the field {key} get a random one, and have that name in another case"
+                        ));
+                    }
                     self.added(document, edits, overwrite, usual_version, now_ms)?
                 }
                 Command::Delete { id, version, root } => {

@@ -7,7 +7,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::Dot;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_http::front::numbers::with_all_digits;
-use ringwork_index::IdRange;
+use ringwork_index::internal::IdRange;
 use ringwork_kv::directory::{bucket_props, search_indexes};
 use ringwork_kv::internal::searched_prefixes;
 use ringwork_kv::{BucketProps, Content, Kv, KvItem, Object, ObjectName, datatype, vtag};

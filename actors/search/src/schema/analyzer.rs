@@ -3,9 +3,7 @@
 mod stand_ins;
 mod word_lists;
 
-#[doc(hidden)]
-pub use word_lists::Mapping;
-pub use word_lists::Synonyms;
+pub use word_lists::{Mapping, Synonyms};
 
 use super::{Analysis, Splitter};
 use regex::{Regex, RegexBuilder};
@@ -187,7 +185,6 @@ pub enum Filter {
     /// Leaves out a word that is at the same place already.
     Distinct,
     /// Replaces sequences of characters.
-    #[doc(hidden)]
     Mapping(Mapping),
 }
 

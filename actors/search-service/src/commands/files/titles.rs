@@ -1,6 +1,6 @@
 //! Finds the line of a CSV file that names the columns. A spreadsheet often has a title above it.
 
-use crate::solr::{Dialect, Rows, separator_of};
+use crate::solr::{Dialect, Rows, first_row_bytes, separator_of};
 
 /// How many lines are looked at for the names.
 const TITLE_LINES_MAX: usize = 20;
@@ -13,10 +13,10 @@ pub(super) struct Head {
     pub(super) warning: Option<String>,
 }
 
-/// `start` is the beginning of the file. Lines are counted as a spreadsheet shows them, so without `sep=;`.
+/// `start` is the beginning of the file. `skip_lines` counts the rows that a spreadsheet shows, so not `sep=;`.
 pub(super) fn head_of(start: &[u8], skip_lines: Option<usize>) -> Result<Head, String> {
     let (first_separator, is_named) = separator_of(start);
-    let all = lines_of(start);
+    let all = rows_of(start);
     let lines = all.get(usize::from(is_named)..).unwrap_or_default();
     let separator_in = |text: &[u8]| if is_named { first_separator } else { separator_of(text).0 };
 
@@ -31,8 +31,10 @@ pub(super) fn head_of(start: &[u8], skip_lines: Option<usize>) -> Result<Head, S
         None => title_lines(lines, separator_in)?,
     };
 
-    let skipped_lines = usize::from(is_named) + skipped;
-    let skipped_bytes = all.iter().take(skipped_lines).map(|line| line.len()).sum();
+    let skipped_bytes = all.iter().take(usize::from(is_named) + skipped).map(|row| row.len()).sum();
+    let title = &start[..skipped_bytes];
+    let line_ends = memchr::memchr2_iter(b'\r', b'\n', title);
+    let skipped_lines = line_ends.filter(|at| !title[*at..].starts_with(b"\r\n")).count();
     let warning = (skip_lines.is_none() && skipped > 0).then(|| {
         format!("the columns are named in line {}, so the title above it is left out", skipped_lines + 1)
     });
@@ -49,7 +51,6 @@ fn title_lines(lines: &[&[u8]], separator_in: impl Fn(&[u8]) -> u8) -> Result<us
         filled_cells(lines[at].1, separator).len() > 1 && width(at) == width(at + 1)
     };
 
-    // A name with a line end leaves a quote open.
     let Some((_, first)) = lines.first() else { return Ok(0) };
     if cells(first, separator_in(first)).is_none_or(|names| has_id(&names)) || is_table_from(0) {
         return Ok(0);
@@ -86,14 +87,14 @@ fn filled_cells(line: &[u8], separator: u8) -> Vec<String> {
     cells(line, separator).into_iter().flatten().filter(|text| !text.is_empty()).collect()
 }
 
-/// Each line with its end.
-fn lines_of(mut text: &[u8]) -> Vec<&[u8]> {
-    let mut lines = Vec::new();
+/// Each row with its end.
+fn rows_of(mut text: &[u8]) -> Vec<&[u8]> {
+    let mut rows = Vec::new();
     while !text.is_empty() {
-        let end = memchr::memchr2(b'\r', b'\n', text);
-        let end = end.map_or(text.len(), |end| end + if text[end..].starts_with(b"\r\n") { 2 } else { 1 });
-        lines.push(&text[..end]);
+        let end = first_row_bytes(text);
+        let end = text.len().min(end + if text[end..].starts_with(b"\r\n") { 2 } else { 1 });
+        rows.push(&text[..end]);
         text = &text[end..];
     }
-    lines
+    rows
 }

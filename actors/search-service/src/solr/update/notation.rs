@@ -51,7 +51,9 @@ impl Notation {
     pub(super) fn converted(&mut self, text: String, field: Option<&Definition>) -> Result<String, String> {
         let converted = match field.map(|field| (&field.kind, field.has_many)) {
             Some((kind @ (Kind::Long | Kind::Double), has_many)) => {
-                self.number(text.trim(), *kind == Kind::Long, has_many)?
+                let is_whole = *kind == Kind::Long;
+                let number = self.number(text.trim(), is_whole, has_many)?;
+                if is_whole { number.and_then(without_zero_fraction) } else { number }
             }
             Some((Kind::Date, _)) => self.date(text.trim())?,
             // The type of the field is about to be guessed.
@@ -102,13 +104,17 @@ impl Notation {
     }
 
     fn date(&self, text: &str) -> Result<Option<String>, String> {
+        if value::date(text, 0).is_ok() {
+            return Ok(None);
+        }
+
         let (day, time) = text.split_once(' ').unwrap_or((text, "0:00"));
         let Some(sign) = day.chars().find(|sign| ['.', '/', '-'].contains(sign)) else { return Ok(None) };
         let parts = Vec::from_iter(day.trim_end_matches(',').split(sign));
         let numbers = parts.iter().map(|part| part.parse::<u16>().ok()).collect::<Option<Vec<_>>>();
 
         let (year, month, day) = match numbers.as_deref() {
-            Some(&[year, month, day]) if parts[0].len() == 4 && sign != '-' => (year, month, day),
+            Some(&[year, month, day]) if parts[0].len() == 4 => (year, month, day),
             Some(&[first, second, year]) if parts[2].len() == 4 => {
                 // Those who write dots put the day first.
                 let is_day_first =
@@ -119,6 +125,12 @@ impl Notation {
                     true => (year, second, first),
                     false => (year, first, second),
                 }
+            }
+            Some([_, _, _]) if parts[2].len() == 2 => {
+                return Err(format!(
+                    "the year of {:?} has two digits; save the dates with four",
+                    shown(text)
+                ));
             }
             _ => return Ok(None),
         };
@@ -147,6 +159,12 @@ fn plain_number(text: &str, separator: char) -> Option<String> {
 
     let plain = groups.concat() + &fraction.map(|fraction| format!(".{fraction}")).unwrap_or_default();
     value::double(&plain).is_ok().then_some(plain)
+}
+
+/// `None` if it has another fraction, so that the refusal shows the number as it was written.
+fn without_zero_fraction(number: String) -> Option<String> {
+    let Some((whole, fraction)) = number.split_once('.') else { return Some(number) };
+    fraction.bytes().all(|digit| digit == b'0').then(|| whole.to_owned())
 }
 
 /// `9:05` and `9:05 PM` with an hour of two digits, from 0 to 23.
@@ -188,6 +206,9 @@ mod tests {
             ("", "a_d", "1,5E3", "1.5E3"),
             ("", "a_d", "1,23,4", "1,23,4"),
             ("", "a_i", "1.234.567", "1234567"),
+            ("", "a_i", "12,00", "12"),
+            ("", "a_i", "12,5", "12,5"),
+            ("", "a_dt", "2026-03-04 9:05", "2026-03-04T09:05:00Z"),
             ("", "a_s", "12,5", "12,5"),
             ("", "", "12,5", "12,5"),
             ("decimalSeparator=comma", "", "12,5", "12.5"),
@@ -217,6 +238,7 @@ mod tests {
             ("", "a_d", &["12,5", "1.234"], "\"1.234\" may be"),
             ("decimalSeparator=comma", "a_d", &["12.5"], "decimal separator ','"),
             ("", "a_dt", &["04/03/2026"], "--date-order"),
+            ("dateOrder=dmy", "a_dt", &["04.03.26"], "two digits"),
             ("dateOrder=ymd", "a_dt", &[], "neither"),
         ] {
             assert!(converted(query, field, values).unwrap_err().contains(said), "{values:?}");

@@ -54,7 +54,8 @@ impl Dialect {
 
 /// The separator that a spreadsheet has used, going by the first line. Also returns whether that line only names it.
 pub(crate) fn separator_of(text: &[u8]) -> (u8, bool) {
-    let line = text.split(|byte| b"\r\n".contains(byte)).find(|line| !line.is_empty()).unwrap_or_default();
+    let from_first = &text[text.iter().take_while(|byte| b"\r\n".contains(byte)).count()..];
+    let line = &from_first[..first_row_bytes(from_first)];
     if let [b's', b'e', b'p', b'=', separator] = line
         && text.starts_with(line)
     {
@@ -72,6 +73,23 @@ pub(crate) fn separator_of(text: &[u8]) -> (u8, bool) {
     let separators =
         [b'|', b'\t', b';', b','].into_iter().filter(|separator| *separator != b'|' || has_id(separator));
     (separators.max_by_key(|separator| (has_id(separator), count(separator))).unwrap_or(b','), false)
+}
+
+/// The size of the first row without its end, whatever the separator is. A quoted cell can have several lines.
+pub(crate) fn first_row_bytes(text: &[u8]) -> usize {
+    let mut is_quoted = false;
+    for (at, byte) in text.iter().enumerate() {
+        match byte {
+            // A quote within a cell, as in 5", is text. One after a closing quote is the second half of a doubled one.
+            b'"' => {
+                is_quoted = !is_quoted && text[..at].last().is_none_or(|before| b",;\t|\"".contains(before))
+            }
+            b'\r' | b'\n' if !is_quoted => return at,
+            _ => {}
+        }
+    }
+    let line_end = memchr::memchr2(b'\r', b'\n', text).filter(|_| is_quoted);
+    line_end.unwrap_or(text.len())
 }
 
 /// The text after its first lines.
@@ -351,6 +369,10 @@ mod tests {
     #[test]
     fn the_separator_is_outside_of_quotes() {
         assert_eq!(separator_of(b"\r\nid;\"a,b,c\"\r1,2,3"), (b';', false));
+        assert_eq!(
+            (separator_of(b"\"a\n(b)\";id\n1,5;2").0, separator_of(b"a;5\"\n\",1,2,3").0),
+            (b';', b';')
+        );
         assert_eq!((separator_of(b"ID|a,b,c").0, separator_of(b"a|b|c,d").0), (b'|', b','));
         assert_eq!((separator_of(b"id"), separator_of(b"sep=|\r\n")), ((b',', false), (b'|', true)));
     }
