@@ -417,7 +417,7 @@ mod tests {
             ("whitespace, wordDelimiterGraph catenateWords='1'", "Wi-Fi's - SD500", "0WiFi 0Wi 1Fi 2SD 3500"),
             ("whitespace, synonymGraph synonyms='list'", "new york tv", "0nyc 0big 1apple 2tv 2telly"),
             ("standard, cjkWidth, cjkBigram", "東京都 Ａ 都", "0東京 1京都 2A 3都"),
-            ("icu, icuFolding", "Dvořák’s CAFÉ", "0dvorak's 1cafe"),
+            ("icu, icuFolding", "Dvořák’s CAFE\u{301}", "0dvorak's 1cafe"),
             ("standard, mapping mapping='map'", "cäche", "0kaee"),
             ("whitespace, wordDelimiterGraph protected='kept'", "e-mails e-books", "0e-mails 1e 2books"),
             ("whitespace, snowballPorter protected='kept'", "e-mails books", "0e-mails 1book"),

@@ -142,6 +142,7 @@ impl OpenIndex {
 
         let detached = own.change((wanted.incarnation, selection), self.read.keys().copied(), now);
         self.incarnation = wanted.incarnation;
+        self.partitions_attaching = if own.left.is_empty() { 0 } else { self.ready.len() };
 
         // Until the next commit, searches would still find what is detached, and a new view would lack documents.
         if !detached.is_empty() {

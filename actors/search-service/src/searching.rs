@@ -62,12 +62,19 @@ pub struct Searcher {
     core: Arc<NodeCore>,
     kept: Arc<KeptFrequencies>,
     catalog: Arc<Catalog>,
+    /// Whether searches fail rather than go on without buckets that are being attached.
+    needs_all_buckets: bool,
 }
 
 impl Searcher {
     /// Creates a searcher that coordinates searches on this node.
     pub fn new(core: Arc<NodeCore>) -> Self {
-        Self { core, kept: Arc::default(), catalog: Arc::default() }
+        Self { core, kept: Arc::default(), catalog: Arc::default(), needs_all_buckets: false }
+    }
+
+    /// For the pages of a cursor: a bucket that appeared between two of them would be read only in part.
+    pub(super) fn needing_all_buckets(&self) -> Self {
+        Self { needs_all_buckets: true, ..self.clone() }
     }
 
     fn core(&self) -> &NodeCore {
@@ -216,7 +223,9 @@ impl Searcher {
         passed_over: &PassedOver,
         is_due: bool,
     ) -> Vec<u64> {
-        let Ok(listed) = self.listed(&search.index) else { return Vec::new() };
+        let Some(listed) = self.listed(&search.index).ok().filter(|_| !self.needs_all_buckets) else {
+            return Vec::new();
+        };
         let is_of_buckets = |name: &str| name == each[source].source && name == Kv::SERVICE;
         let Some((name, incarnation)) = listed.sources.iter().find(|(name, _)| is_of_buckets(name)) else {
             return Vec::new();

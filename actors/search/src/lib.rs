@@ -26,5 +26,6 @@ pub mod value;
 /// What only the crates of ringwork need. **It is unstable:** any release may change or remove any of it.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::schema::analyzer::word_lists::Mapping;
     pub use crate::schema::stored::packed as packed_schema;
 }

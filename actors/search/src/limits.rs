@@ -13,7 +13,7 @@ pub const VALUES_MAX: usize = 10_000;
 /// Maximum size of a schema as it is stored. Every node keeps all schemas in memory. Larger XML is compressed.
 pub const SCHEMA_BYTES_MAX: usize = 60 * 1024;
 /// Maximum size of a schema, as XML.
-pub const SCHEMA_TEXT_BYTES_MAX: usize = 512 * 1024;
+pub(crate) const SCHEMA_TEXT_BYTES_MAX: usize = 512 * 1024;
 /// Maximum size of a query.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of clauses in a query.

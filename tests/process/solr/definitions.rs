@@ -190,3 +190,33 @@ fn searches_follow_random_changes_of_buckets_and_fields_across_crashes() {
         cluster.wait_settled();
     }
 }
+
+#[test]
+fn a_job_over_a_search_counts_whole_buckets_or_fails() {
+    with_shop(|node| {
+        assert_eq!(update(node, json!({ "delete": { "query": "*:*" } })), 200);
+        for bucket in ["first", "second"] {
+            attach(node, bucket, true);
+            fill(node, bucket, 0..3000);
+        }
+        let count =
+            json!({ "language": "erlang", "module": "riak_kv_mapreduce", "function": "reduce_count_inputs" });
+        let job = json!({ "inputs": { "index": "shop", "query": "*:*" }, "query": [{ "reduce": count }] });
+
+        // The detachment may also come before or after the job, so this is repeated until it has come in between.
+        wait_until("a job notices the change", || {
+            attach(node, "second", true);
+            wait_until("all are found", || total(node, "*:*") == 6000);
+            let answer = std::thread::scope(|scope| {
+                let running = scope.spawn(|| node.ask("POST", "/mapred", &job.to_string()));
+                total(node, "*:*");
+                attach(node, "second", false);
+                running.join().unwrap()
+            });
+
+            let has_noticed = answer.body.contains("have changed during the job");
+            assert!(has_noticed || [json!([3000]), json!([6000])].contains(&answer.json()), "{answer:?}");
+            has_noticed
+        });
+    });
+}

@@ -91,7 +91,14 @@ enum Source {
     Ended,
     Keys(Box<Keys>, KeyFilter, (String, Vec<u8>)),
     Index(Box<Matches>, (String, Vec<u8>)),
-    Search { node: Arc<dyn Search>, index: String, parameters: Vec<(&'static str, String)>, mark: String },
+    Search {
+        node: Arc<dyn Search>,
+        index: String,
+        parameters: Vec<(&'static str, String)>,
+        mark: String,
+        /// The buckets of the index when the job began.
+        buckets: Option<String>,
+    },
 }
 
 /// The values that wait for a phase.
@@ -229,7 +236,8 @@ impl RunningJob {
                 let mut parameters = vec![("q", query), ("fl", "_yz_id,_yz_rt,_yz_rb,_yz_rk".to_owned())];
                 parameters.extend([("rows", SEARCH_ROWS.to_string()), ("sort", "_yz_id asc".to_owned())]);
                 parameters.extend(filter.map(|filter| ("fq", filter)));
-                Ok(Source::Search { node, index, parameters, mark: "*".to_owned() })
+                let buckets = self.store.buckets_of_index(&index);
+                Ok(Source::Search { node, index, parameters, mark: "*".to_owned(), buckets })
             }
             _ => Err(JobFailure::Wrong("these inputs are not supported".to_owned())),
         }
@@ -332,9 +340,14 @@ impl RunningJob {
                 let found = matches.next().await?;
                 found.map(|found| found.iter().filter_map(|entry| name(bucket, &entry.key)).collect())
             }
-            Source::Search { node, index, parameters, mark } => {
+            Source::Search { node, index, parameters, mark, buckets } => {
                 let parameters = parameters.iter().cloned().chain([("cursorMark", mark.clone())]).collect();
                 let page = node.select(index, parameters).await.map_err(JobFailure::Problem)?;
+                if self.store.buckets_of_index(index) != *buckets {
+                    let why =
+                        format!("the buckets of the index {index} have changed during the job; run it again");
+                    return Err(JobFailure::Incomplete(why));
+                }
                 *mark = page.next_mark.clone().unwrap_or_default();
                 Some(self.store.objects_in(&page).await?).filter(|names| !names.is_empty())
             }
@@ -395,6 +408,11 @@ impl RunningJob {
 }
 
 impl KvStore {
+    fn buckets_of_index(&self, index: &str) -> Option<String> {
+        let metadata = self.calls.core().node.metadata.current();
+        super::directory::search_indexes(&metadata, self.calls.quorum_defaults()).remove(index)
+    }
+
     /// The objects that the documents of a page stand for.
     async fn objects_in(&self, page: &SearchPage) -> Result<Vec<ObjectName>, JobFailure> {
         let mut names = Vec::new();

@@ -130,9 +130,12 @@ fn split(file: Box<dyn Read>, skip_lines: Option<usize>) -> io::Result<Result<(S
 
     let file = Recorded { file: Box::new(BufReader::new(file)), kept: Vec::new(), line: 1 };
     let syntax = |kind, head: &[u8], tail| Syntax { kind, head: head.to_vec(), tail, warning: None };
+    let has_bracketed_title = matches!(start.trim_ascii_start(), [b'[', b'A'..=b'Z' | 0x80.., ..]);
     Ok(Ok(match start.trim_ascii_start().first() {
         // A title may begin with a bracket.
-        Some(_) if skip_lines.is_some_and(|lines| lines > 0) => return split_csv(file, &start, skip_lines),
+        Some(_) if has_bracketed_title || skip_lines.is_some_and(|lines| lines > 0) => {
+            return split_csv(file, &start, skip_lines);
+        }
         None | Some(b'[' | b'{') => {
             (syntax("application/json", b"", b""), Parts(Splitter::Json(file, false)))
         }
@@ -311,7 +314,7 @@ mod tests {
         assert_eq!(parts(b"id,,\n1,2,3").unwrap(), ["2 1,2,3"]);
 
         let titled = b"[Draft];\n\nsku;a\n1;2";
-        assert!(parts(&titled[1..]).unwrap_err().contains("--skip-lines 2"));
+        assert!(parts(titled).unwrap_err().contains("--skip-lines 2"));
         let (_, mut rest) = split(Box::new(Cursor::new(titled)), Some(2)).unwrap().unwrap();
         assert_eq!(rest.next_part().unwrap(), Some(Part { line: 4, text: b"1;2".into() }));
         assert!(split(Box::new(Cursor::new(titled)), Some(4)).unwrap().is_err());

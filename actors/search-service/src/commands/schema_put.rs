@@ -40,7 +40,11 @@ pub(super) async fn run(
 fn read_schema(file: &Path) -> Result<(String, Vec<String>), CliError> {
     let read = |file: &Path| source::read_text(file, UPLOAD_BYTES_MAX as u64);
     let directory = file.parent().unwrap_or(Path::new(""));
-    let included = |path: &Path| read(&directory.join(path)).map_err(|error| error.to_string());
+    let included = |path: &Path| {
+        let path = directory.join(path);
+        let may_exist = path.try_exists().unwrap_or(true);
+        may_exist.then(|| read(&path)).transpose().map_err(|error| error.to_string())
+    };
     let text = with_includes(&read(file)?, &included).map_err(CliError::Failed)?;
 
     // Solr looks for lists in the directory of its configuration, which may have a directory for each schema.

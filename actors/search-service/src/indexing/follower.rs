@@ -310,6 +310,8 @@ impl<S: Source> Follower<S> {
         }
         let size = self.core.ring.load().size();
         self.follow(size).await?;
+        // A round can take seconds, in which the node must not count as one that has caught up.
+        self.indexes.are_built.fetch_and(!self.has_to_read(), Ordering::Relaxed);
         let fed = self.withdraw(size)?;
         let (complete, epoch): (BTreeSet<Partition>, u64) = {
             let view = self.core.ring.load();

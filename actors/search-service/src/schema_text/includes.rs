@@ -9,6 +9,10 @@ use std::path::{Component, Path, PathBuf};
 const XINCLUDE: &str = "http://www.w3.org/2001/XInclude";
 /// How many files one schema can include, also through others.
 const INCLUDES_MAX: usize = 64;
+const NO_FILE: &str = "there is no such file to include";
+
+/// Reads a file; `None` if there is none.
+type Read<'a> = &'a dyn Fn(&Path) -> Result<Option<String>, String>;
 
 /// Whether a schema needs other files.
 pub(crate) fn has_includes(text: &str) -> bool {
@@ -20,10 +24,7 @@ pub(crate) fn has_includes(text: &str) -> bool {
 }
 
 /// The schema with the files that it includes. `read` gets their paths, relative to the schema's directory.
-pub(crate) fn with_includes(
-    text: &str,
-    read: &dyn Fn(&Path) -> Result<String, String>,
-) -> Result<String, String> {
+pub(crate) fn with_includes(text: &str, read: Read<'_>) -> Result<String, String> {
     if !has_includes(text) {
         return Ok(text.to_owned());
     }
@@ -49,7 +50,7 @@ fn without_prolog(text: &str) -> String {
 }
 
 struct Includes<'a> {
-    read: &'a dyn Fn(&Path) -> Result<String, String>,
+    read: Read<'a>,
     count: usize,
 }
 
@@ -82,10 +83,11 @@ impl Includes<'_> {
 
         let path = self.path(include.attribute("href").unwrap_or_default(), directory)?;
         let fallback = include.children().find(|child| child.has_tag_name((XINCLUDE, "fallback")));
-        match ((self.read)(&path), fallback) {
-            (Ok(text), _) => self.expanded(&text, path.parent().unwrap_or(directory)),
-            (Err(why), None) => Err(why),
-            (Err(_), Some(fallback)) => {
+        let within = |why: String| format!("{}: {why}", path.display());
+        match ((self.read)(&path).map_err(within)?, fallback) {
+            (Some(text), _) => self.expanded(&text, path.parent().unwrap_or(directory)).map_err(within),
+            (None, None) => Err(within(NO_FILE.to_owned())),
+            (None, Some(fallback)) => {
                 let source = include.document().input_text();
                 Ok(fallback.children().map(|child| &source[child.range()]).collect())
             }
@@ -109,7 +111,9 @@ impl Includes<'_> {
             let reference = format!("&{name};");
             let references = text.matches(&reference).count();
             if references > 0 {
-                let content = without_prolog(&(self.read)(&self.path(file, directory)?)?);
+                let content =
+                    (self.read)(&self.path(file, directory)?).and_then(|text| text.ok_or(NO_FILE.to_owned()));
+                let content = without_prolog(&content.map_err(|why| format!("{}: {why}", shown(file)))?);
                 check_size(text.len() + references * content.len())?;
                 text = text.replace(&reference, &content);
             }
@@ -156,14 +160,17 @@ mod tests {
     }
 
     fn expanded(text: &str) -> Result<String, String> {
-        with_includes(text, &|path| match path.to_str().unwrap() {
-            "../types.xml" => {
-                Ok(format!("\u{feff}<?xml version='1.0'?><t>{}</t>", include("href='more.xml'", "")))
-            }
-            "../more.xml" => Ok("<m/>".to_owned()),
-            "fields.xml" => Ok("<a/><!-- none --><b/>".to_owned()),
-            "self.xml" => Ok(include("href='self.xml'", "")),
-            other => Err(format!("cannot read {other}")),
+        with_includes(text, &|path| {
+            Ok(Some(match path.to_str().unwrap() {
+                "../types.xml" => {
+                    format!("\u{feff}<?xml version='1.0'?><t>{}</t>", include("href='more.xml'", ""))
+                }
+                "../more.xml" => "<m/>".to_owned(),
+                "fields.xml" => "<a/><!-- none --><b/>".to_owned(),
+                "self.xml" => include("href='self.xml'", ""),
+                "latin.xml" => return Err("not UTF-8".to_owned()),
+                _ => return Ok(None),
+            }))
         })
     }
 
@@ -182,7 +189,8 @@ mod tests {
     #[test]
     fn what_cannot_be_included_is_named() {
         for (attributes, said) in [
-            ("href='none.xml'", "cannot read none.xml"),
+            ("href='none.xml'", "none.xml: there is no such file"),
+            ("href='fields.xml'", "fields.xml: not XML"),
             ("href='self.xml'", "includes itself"),
             ("href='/a.xml'", "cannot be included"),
             ("href='../../a.xml'", "cannot be included"),
@@ -191,6 +199,10 @@ mod tests {
         ] {
             assert!(expanded(&include(attributes, "")).unwrap_err().contains(said), "{attributes}");
         }
+        assert_eq!(
+            expanded(&include("href='latin.xml'", "<xi:fallback/>")).unwrap_err(),
+            "latin.xml: not UTF-8"
+        );
         assert!(expanded("<!DOCTYPE s [<!ENTITY a 'b'>]><s/>").unwrap_err().contains("SYSTEM"));
     }
 }

@@ -163,11 +163,9 @@ impl<'a> SolrRequest<'a> {
     /// Runs a search in the time that is left.
     pub(super) async fn find(&self, search: Search, details: Details) -> Result<Found, Problem> {
         let within_ms = self.ends.saturating_sub(self.node.core().clock.moment()).as_millis() as u64;
-        self.node
-            .cluster
-            .find_with(Search { within_ms, ..search }, details)
-            .await
-            .map_err(|failure| problem(&failure))
+        let for_cursor = self.parameters.get("cursorMark").map(|_| self.node.cluster.needing_all_buckets());
+        let searcher = for_cursor.as_ref().unwrap_or(&self.node.cluster);
+        searcher.find_with(Search { within_ms, ..search }, details).await.map_err(|failure| problem(&failure))
     }
 }
 

@@ -1,14 +1,15 @@
 //! How text becomes words: a tokenizer and its filters, read from an `<analyzer>` of Solr's. The index runs them.
 
 mod stand_ins;
-mod word_lists;
+pub(crate) mod word_lists;
 
-pub use word_lists::{Mapping, Synonyms};
+pub use word_lists::Synonyms;
 
 use super::{Analysis, Splitter};
 use regex::{Regex, RegexBuilder};
 use roxmltree::Node;
 use std::collections::{BTreeMap, BTreeSet};
+use word_lists::Mapping;
 
 /// The longest n-gram.
 const GRAM_LETTERS_MAX: usize = 64;
@@ -185,6 +186,7 @@ pub enum Filter {
     /// Leaves out a word that is at the same place already.
     Distinct,
     /// Replaces sequences of characters.
+    #[doc(hidden)]
     Mapping(Mapping),
 }
 

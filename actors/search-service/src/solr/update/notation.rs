@@ -57,6 +57,8 @@ impl Notation {
             }
             Some((Kind::Date, _)) => self.date(text.trim())?,
             // The type of the field is about to be guessed.
+            // Four groups are more likely an IP address than billions.
+            None if text.matches('.').count() == 3 && !text.contains(',') => None,
             None => {
                 let number =
                     self.decimal_separator.and_then(|separator| plain_number(text.trim(), separator));
@@ -206,6 +208,7 @@ mod tests {
             ("", "a_d", "1,5E3", "1.5E3"),
             ("", "a_d", "1,23,4", "1,23,4"),
             ("", "a_i", "1.234.567", "1234567"),
+            ("decimalSeparator=comma", "", "192.168.100.200", "192.168.100.200"),
             ("", "a_i", "12,00", "12"),
             ("", "a_i", "12,5", "12,5"),
             ("", "a_dt", "2026-03-04 9:05", "2026-03-04T09:05:00Z"),

@@ -39,15 +39,16 @@ impl Reader<'_> {
         Ok(Mapping::read(&self.file(node, "mapping").join("\n"))?.map(Filter::Mapping))
     }
 
-    /// The filter that does the first part of a filter's work, if that takes two.
-    pub(super) fn preparation(&mut self, node: Node<'_, '_>) -> Option<Filter> {
+    /// The filters that do the first part of a filter's work, if that takes several.
+    pub(super) fn preparation(&mut self, node: Node<'_, '_>) -> Vec<Filter> {
         match name_of(node).as_str() {
-            "icufolding" => Some(Filter::Fold(false)),
-            "icunormalizer2" => Some(Filter::Width),
+            // Accents can also be characters of their own.
+            "icufolding" => removal("[\u{300}-\u{36f}]").into_iter().chain([Filter::Fold(false)]).collect(),
+            "icunormalizer2" => vec![Filter::Width],
             "snowballporter" => {
-                let protected = self.words(node, "protected")?;
-                self.is_newly_supported = true;
-                Some(Filter::Protect(protected))
+                let protected = self.words(node, "protected");
+                self.is_newly_supported |= protected.is_some();
+                protected.map(Filter::Protect).into_iter().collect()
             }
             name @ ("worddelimiter" | "worddelimitergraph") => {
                 if node.has_attribute("types") {
@@ -56,13 +57,13 @@ impl Reader<'_> {
                     ));
                 }
                 self.is_newly_supported |= node.has_attribute("protected");
-                let protected = self.words(node, "protected")?;
+                let Some(protected) = self.words(node, "protected") else { return Vec::new() };
                 self.note_stand_in(format!(
                     "the protected words of the filter {name} are also kept from stemmers"
                 ));
-                Some(Filter::Protect(protected))
+                vec![Filter::Protect(protected)]
             }
-            _ => None,
+            _ => Vec::new(),
         }
     }
 
