@@ -101,3 +101,25 @@ fn a_spreadsheet_is_read_as_it_is_meant_or_the_refusal_names_the_option() {
         }
     });
 }
+
+#[test]
+fn the_limits_of_a_large_schema_and_of_a_mapping_are_named() {
+    let fields = String::from_iter((0..4000).map(|number| format!(r#"<field name="f{number}" type="s"/>"#)));
+    let mapped = format!(
+        r#"<fieldType name="m" class="solr.TextField"><analyzer><charFilter name="mapping" mapping="map"/></analyzer>
+           </fieldType><file name="map">"a" => "{}"</file>"#,
+        "b".repeat(17)
+    );
+
+    with_shop(|node| {
+        let schema = super::schema_with("id", &(fields + &mapped));
+        let report = node.ask("PUT", "/search/schema/large?report=true", &schema).body;
+        assert!(report.contains("cannot be searched") && report.contains("up to 16 characters"), "{report}");
+        run(node, &["index", "create", "wide", "--schema", "large"]).unwrap();
+
+        let added =
+            Vec::from_iter((0..1000).map(|number| json!({ "name": format!("g{number}"), "type": "s" })));
+        let answer = node.ask("POST", "/solr/wide/schema", &json!({ "add-field": added }).to_string());
+        assert!(answer.status == 400 && answer.body.contains("changes at a time"), "{answer:?}");
+    });
+}

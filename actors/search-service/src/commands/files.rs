@@ -321,6 +321,13 @@ mod tests {
     }
 
     #[test]
+    fn a_longer_title_than_is_looked_at_is_sent_as_rows() {
+        let titled = |rows: usize| parts(("title;\n".repeat(rows) + "id;a\n1;2").as_bytes()).unwrap();
+        assert_eq!(titled(19), ["21 1;2"]);
+        assert_eq!(titled(20).len(), 21, "no row is dropped");
+    }
+
+    #[test]
     fn an_error_names_its_line() {
         for (bytes, line) in [
             (&b"{}\n{\"a\n"[..], 2),

@@ -187,6 +187,15 @@ mod tests {
     }
 
     #[test]
+    fn included_files_cannot_exceed_the_size_of_an_upload() {
+        let read = |_: &Path| Ok(Some(format!("<e>{}</e>", "x".repeat(UPLOAD_BYTES_MAX / 2))));
+        let by_element = format!("<s>{}</s>", include("href='e.xml'", "").repeat(2));
+        for text in [&by_element, "<!DOCTYPE s [<!ENTITY e SYSTEM 'e.xml'>]><s>&e;&e;</s>"] {
+            assert!(with_includes(text, &read).unwrap_err().contains("bytes"), "{text}");
+        }
+    }
+
+    #[test]
     fn what_cannot_be_included_is_named() {
         for (attributes, said) in [
             ("href='none.xml'", "none.xml: there is no such file"),
