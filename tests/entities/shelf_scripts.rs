@@ -1,6 +1,6 @@
 //! Scripts for collections, indexes, ordered messages and repeating timers.
 
-use crate::scripts::{Cluster, heal, kill, pause};
+use crate::scripts::{Cluster, cut, heal, kill, pause};
 use crate::shelf::Step::{self, *};
 use crate::shelf::{Content, LogShelf, PlainShelf, Shelf};
 use futures_util::future::join_all;
@@ -10,6 +10,7 @@ use ringwork::node::NodeBuilder;
 use ringwork::runtime::outbox::failing::{self, FailingJob, Order};
 use ringwork::simulation::run_script;
 use std::cell::Cell;
+use std::sync::atomic::Ordering::Relaxed;
 
 type Host = fn(NodeBuilder) -> NodeBuilder;
 
@@ -373,5 +374,33 @@ fn new_parts_wait_for_the_upgrade() {
         deploy(&cluster, PROGRAM.get()).await;
         run(&cluster, "ann", [Push(1)]).await;
         assert_eq!(lengths(&cluster).await, Ok(vec![0, 1]));
+    });
+}
+
+#[test]
+fn a_call_waits_while_an_old_leader_makes_way() {
+    PROGRAM.set(NodeBuilder::entity::<PlainShelf>);
+    passes(3, async |cluster| {
+        deploy(&cluster, NodeBuilder::entity::<Shelf>).await;
+        pause(3000).await;
+        run(&cluster, "ann", [Push(1)]).await;
+
+        // An old node wins an election, and cannot hand over until the new one has caught up.
+        cut(&cluster, 1, &[2, 3]);
+        let push = || {
+            cluster.at(2, async |client| client.entities::<PlainShelf>().at("ann").run(vec![Push(2)]).await)
+        };
+        pause(8000).await;
+        assert!(push().await.unwrap().unwrap_err().to_string().contains("finish the upgrade"));
+
+        // The first call that the returned node can send on meets the old leader.
+        let disk = &cluster.world().machine(1).disk;
+        disk.faults.delay_ms.store(20, Relaxed);
+        cluster.world().around.network.mend_all();
+        while let Err(why) = try_run(&cluster, "ann", vec![Push(2)]).await {
+            assert!(why.contains("has no majority"), "{why}");
+        }
+        disk.faults.delay_ms.store(0, Relaxed);
+        assert_eq!(content(&cluster, "ann").await.0, [1, 2]);
     });
 }

@@ -488,6 +488,13 @@ impl Caller {
         }
     }
 
+    /// Whether a node that should have the group runs later versions of the entities than `leader`, and is not down.
+    fn has_newer_voter(&self, group: GroupId, leader: NodeId) -> bool {
+        let versions = placement::versions(&self.node.metadata.current());
+        let is_newer = |node: &NodeId| versions.get(node) > versions.get(&leader);
+        self.intended(group).into_iter().filter(is_newer).any(|node| self.reaches(node))
+    }
+
     /// Has the leader of a group carry out a task.
     pub(crate) async fn run(
         self: &Arc<Self>,
@@ -521,6 +528,11 @@ impl Caller {
                 (Err(Fault::Error(error)), _) if error.is_quarantined() => break error,
                 // An earlier attempt may have a receipt, so wait until the leader has room to look.
                 (Err(Fault::Error(EntityError::Refused(_))), _) if may_be_done => {}
+                // A node with an earlier program has won an election, and is about to make way.
+                (Err(Fault::Error(error)), _)
+                    if error.reason() == Some(Reason::LaterState)
+                        && self.node.clock.moment() + 2 * SEARCH_EVERY < begun + within
+                        && route.is_some_and(|route| self.has_newer_voter(group, route.leader)) => {}
                 (Err(Fault::Error(error)), _) => break error,
                 (Err(Fault::Busy), _) => {}
                 // No attempt has run, so only this node's clock is behind.
