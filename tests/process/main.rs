@@ -14,6 +14,7 @@ mod deploys;
 mod dev;
 mod durability;
 mod endings;
+mod expiry;
 mod logs;
 mod modules;
 mod operating;

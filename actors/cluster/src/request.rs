@@ -14,6 +14,7 @@ mod ordering;
 mod read;
 mod replicas;
 mod run;
+mod waking;
 mod write;
 
 #[doc(hidden)]

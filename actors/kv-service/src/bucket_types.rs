@@ -45,7 +45,7 @@ fn name_of(request: &HttpRequest) -> Result<String, Problem> {
 fn shown(riak: &Riak, name: &str, stage: &str) -> Value {
     // The properties of an inactive type are not shown, because it can still be created again.
     let props = riak.store().type_props(name).ok().map(|props| props.to_json());
-    json!({ "name": name, "stage": stage, "props": props })
+    riak.store().with_ttl(json!({ "name": name, "stage": stage, "props": props }), name, None)
 }
 
 fn stage_of(riak: &Riak, name: &str) -> Option<&'static str> {

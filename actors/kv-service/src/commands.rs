@@ -48,6 +48,7 @@ the new value becomes a sibling of the stored one.
 
 Examples:
   ringwork kv put fruit apple red
+  ringwork kv put sessions ann token --ttl 30m
   tar c apples | ringwork kv put fruit apples -
   ringwork kv put fruit apple --file apple.json --content-type application/json --w all";
 
@@ -104,6 +105,18 @@ struct IndexedPut {
     /// An entry of a secondary index, as in age_int=42 or city_bin=Oslo; may be repeated.
     #[arg(long = "index", value_name = "NAME=TERM")]
     entries: Vec<String>,
+    /// The time to live, as in 90s or 12h; 0 for none. By default that of the bucket.
+    #[arg(long, value_name = "DURATION", value_parser = ttl_seconds)]
+    ttl: Option<u64>,
+}
+
+/// A number without a unit counts seconds, as the property of buckets does.
+fn ttl_seconds(text: &str) -> Result<u64, String> {
+    let duration = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    let whole = duration.ok().filter(|duration| duration.subsec_nanos() == 0);
+    whole
+        .map(|duration| duration.as_secs())
+        .ok_or_else(|| "expected whole seconds, as in 90s or 12h".to_owned())
 }
 
 #[derive(clap::Subcommand)]
@@ -139,7 +152,7 @@ pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
             super::run_command(KvArguments { command: KvCommand::Get(arguments) }).await
         }
         AnyCommand::Put(arguments) => {
-            put(arguments.put, &arguments.entries, &mut output, &mut std::io::stderr()).await
+            put(arguments.put, &arguments.entries, arguments.ttl, &mut output, &mut std::io::stderr()).await
         }
         AnyCommand::Delete(arguments) => delete(arguments, &mut output).await,
         AnyCommand::Keys(arguments) => keys::run(arguments, &mut output).await,
@@ -298,7 +311,7 @@ pub async fn run(
 ) -> Result<(), CliError> {
     match arguments.command {
         KvCommand::Get(arguments) => get(arguments, terminal, output, errors).await,
-        KvCommand::Put(arguments) => put(arguments, &[], output, errors).await,
+        KvCommand::Put(arguments) => put(arguments, &[], None, output, errors).await,
         KvCommand::Delete(arguments) => delete(arguments, output).await,
         KvCommand::Keys(arguments) => keys::run(arguments, output).await,
     }
@@ -395,6 +408,9 @@ fn sibling(answer: &Answer) -> Value {
         "content_type": answer.header("content-type"),
         "last_modified": answer.header("last-modified"),
     });
+    if let Some(end) = answer.header(crate::ttl::EXPIRES_AT) {
+        shown["expires_at"] = json!(end);
+    }
     match std::str::from_utf8(&answer.body) {
         Ok(text) => shown["value"] = json!(text),
         Err(_) => shown["value_base64"] = json!(crate::store::context::to_base64(&answer.body)),
@@ -405,6 +421,7 @@ fn sibling(answer: &Answer) -> Value {
 async fn put(
     arguments: PutArguments,
     entries: &[String],
+    ttl_seconds: Option<u64>,
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
@@ -424,7 +441,7 @@ async fn put(
     let indexes = index_headers(entries)?;
     headers.extend(indexes.iter().map(|(name, terms)| (name.as_str(), terms.as_str())));
 
-    let path = object.path(&[("w", &w), ("pw", &pw)])?;
+    let path = object.path(&[("w", &w), ("pw", &pw), ("ttl", &ttl_seconds.map(|it| it.to_string()))])?;
     let client = object.client()?;
     let answer = client.request_with(Method::PUT, &path, &headers, Some(value)).await?;
     if !answer.is_success() {

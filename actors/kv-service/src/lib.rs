@@ -17,6 +17,7 @@ pub mod settings;
 pub mod store;
 #[cfg(test)]
 mod tests;
+mod ttl;
 
 #[doc(hidden)]
 pub use {erlang::read_erlang, protobuf::read_request as read_protobuf};
@@ -89,6 +90,7 @@ fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
         tombstone_keep: kv.tombstone_keep.duration(),
         sweep_interval: kv.sweep_interval.duration(),
     };
+    let sweep_interval = config.sweep_interval;
     let (bytes_max, bytes_warn) = (kv.object_bytes_max.bytes_usize(), kv.object_bytes_warn.bytes_usize());
     let service = move |node: &Node, app: &web::Data<AppState>| {
         let mut riak =
@@ -106,6 +108,7 @@ fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
             let riak = service(node, app)?;
             riak.store.answer_batches();
             riak.store.help_old_coordinators();
+            riak.store.keep_sweeping(sweep_interval);
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(riak.clone());
                 let riak = riak.clone();

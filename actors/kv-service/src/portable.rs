@@ -1,6 +1,7 @@
 //! kv in backups and exports: the items of one bucket, and a value as a line of JSON.
 
 use crate::settings::KvSettings;
+use crate::ttl;
 use actix_web::web::Bytes;
 use awc::http::Method;
 use base64::Engine;
@@ -13,6 +14,7 @@ use ringwork_kv::content::{IndexEntry, IndexTerm, Link};
 use ringwork_kv::props::Datatype;
 use ringwork_kv::recovery::Objects;
 use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
+use ringwork_platform::time::Clock;
 use ringwork_replication::{Limit, Replacement};
 use ringwork_server::declare;
 use ringwork_server::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
@@ -136,6 +138,8 @@ pub(super) struct Line {
     /// Each with its bucket, key and tag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     links: Vec<(Data, Data, String)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
 }
 
 /// A set or a map. Its state is valid only in its own object, so the line has the update that creates its value.
@@ -264,13 +268,14 @@ pub(super) fn line_of(name: &ObjectName, content: &Content) -> Line {
         value: Data::of(&content.value),
         content_type: Some(format!("{}{charset}", content.content_type)),
         content_encoding: content.content_encoding.clone(),
-        metadata: content.metadata.clone(),
+        metadata: content.user_metadata().map(|(name, value)| (name.clone(), value.clone())).collect(),
         indexes: content.indexes.iter().map(|entry| (entry.field.clone(), term(&entry.term))).collect(),
         links: content
             .links
             .iter()
             .map(|link| (Data::of(&link.bucket), Data::of(&link.key), link.tag.clone()))
             .collect(),
+        expires_at: content.expires_at_ms().map(ttl::end_text),
     }
 }
 
@@ -279,7 +284,8 @@ fn exporter(metadata: Metadata, is_stream: bool) -> Exporter {
     // Only the rule for conflicts is read from the properties.
     let quorum = QuorumDefaults { n_val: 3, r: Count::Quorum, w: Count::Quorum };
     Box::new(move |copies| {
-        let KvItem { name, object } = joined(copies)?;
+        let KvItem { name, mut object } = joined(copies)?;
+        object.expire(|| Clock::system().wall_ms());
         // This includes receipts, which are in no bucket.
         if object.is_empty() {
             return Ok(Vec::new());
@@ -353,6 +359,7 @@ fn request(line: Value) -> Result<ImportRequest, String> {
         request
     };
     line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
+    line.expires_at.into_iter().for_each(|end| request.add_header(ttl::EXPIRES_AT, end));
     request.expect_siblings();
     request.allow_batch("/kv/batch", Some("operations"), &operation);
     Ok(request)

@@ -73,7 +73,7 @@ section! {
         /// copy of a data directory that is older cannot be put back. Each tombstone takes a few hundred bytes.
         tombstone_keep: Span = Span::from_secs(10 * 86_400),
             Kind::Span { min: Span::from_secs(60), max: Span::from_secs(3650 * 86_400) };
-        /// How often each vnode looks for tombstones older than `kv.tombstone_keep`.
+        /// How often each vnode looks for expired values, and for tombstones older than `kv.tombstone_keep`.
         sweep_interval: Span = Span::from_secs(60),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
     }

@@ -26,6 +26,7 @@
 
 mod buckets;
 mod datatypes;
+mod expiry;
 mod indexes;
 mod jobs;
 mod lists;
@@ -339,7 +340,7 @@ impl KvStore {
         }
     }
 
-    /// Reads an object from a quorum, and fails if the read is degraded.
+    /// Reads an object from a quorum, and fails if the read is degraded. Values have expired as for any reader.
     async fn read_for_certain(
         &self,
         name: &ObjectName,
@@ -347,7 +348,10 @@ impl KvStore {
         ends: Moment,
     ) -> Result<Object, KvFailure> {
         match self.read_object(name, options, ends).await? {
-            (object, false) => Ok(object),
+            (mut object, false) => {
+                object.expire(|| self.expiry_time_ms());
+                Ok(object)
+            }
             (_, true) => Err(uncertain()),
         }
     }
@@ -362,10 +366,15 @@ impl KvStore {
     async fn get_stored(&self, request: &Request<'_>) -> Result<(Object, bool), KvFailure> {
         let (begun, quorums) = (self.now(), request.quorums.read(request.props)?);
         let (ends, conflicts) = (begun + request.within, request.props.conflicts());
-        let mut found = self.read_object(request.name, quorums.first, ends).await;
+        let unexpired = |(mut object, degraded): (Object, bool)| {
+            object.expire(|| self.expiry_time_ms());
+            (object, degraded)
+        };
+
+        let mut found = self.read_object(request.name, quorums.first, ends).await.map(unexpired);
         let is_missing = || found.as_ref().is_ok_and(|(object, _)| object.is_dead_in(conflicts));
         if let Some(again) = quorums.before_not_found.filter(|_| is_missing()) {
-            found = self.read_object(request.name, again, ends).await;
+            found = self.read_object(request.name, again, ends).await.map(unexpired);
         }
 
         self.statistics.note_get(
@@ -413,7 +422,8 @@ impl KvStore {
     /// conflict resolution, and then evaluates the conditions. A write that depends on this read is refused if too few
     /// complete replicas are available.
     ///
-    /// The write carries the timestamp of this call, so a slow write never replaces a later one.
+    /// The write carries the timestamp of this call, so a slow write never replaces a later one. The value expires at
+    /// [`Content::expires_at_ms`] if that is set, and otherwise after its time to live, if it has one.
     pub async fn put(&self, request: &Request<'_>, put: PutRequest) -> Result<PutDone, KvFailure> {
         self.put_with_key(request, put, None).await
     }
@@ -423,14 +433,20 @@ impl KvStore {
     pub async fn put_with_key(
         &self,
         request: &Request<'_>,
-        put: PutRequest,
+        mut put: PutRequest,
         key: Option<OperationKey>,
     ) -> Result<PutDone, KvFailure> {
         let (begun, options) = (self.now(), request.quorums.write(request.props)?);
         put.content.check()?;
         put.conditions.check()?;
+        if self.set_end(request, &mut put.content)? {
+            Box::pin(self.check_expiry_is_known(begun + request.within)).await?;
+        }
 
-        let done = self.write(request, put, key, options, begun + request.within).await;
+        let mut done = self.write(request, put, key, options, begun + request.within).await;
+        if let Ok(PutDone { stored: Stored { object: Some(object), .. }, .. }) = &mut done {
+            object.expire(|| self.expiry_time_ms());
+        }
         self.statistics
             .note_put((begun, self.now()), done.as_ref().is_ok_and(|done| done.stored.many_siblings));
         if done.is_ok() {
@@ -461,6 +477,7 @@ impl KvStore {
             return Err(KvInputError::Update(why).into());
         }
         self.check_name(request.name)?;
+        self.check_counter_stays(request)?;
 
         let (begun, options) = (self.now(), request.quorums.write(request.props)?);
         let stamp = self.calls.core().node.stamp_above(HybridTime::default());

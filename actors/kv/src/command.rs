@@ -68,8 +68,8 @@ pub enum KvCommand {
     Sweep,
     /// Scheduled by the vnode itself when tombstones must be removed.
     Bury,
-    /// Scheduled by the vnode itself, to remove overdue tombstones, to forget objects that were deleted long ago, and
-    /// to write the index entries of objects that an earlier release has stored.
+    /// Scheduled by the vnode itself, to remove overdue tombstones and expired values, to forget objects that were
+    /// deleted long ago, and to write the index entries of objects that an earlier release has stored.
     Reap,
     /// A write that may be done twice. Also carries an update of a [data type](crate::datatype).
     Write(Box<Write>),

@@ -122,11 +122,13 @@ impl Content {
         media + metadata + links + indexes
     }
 
-    /// Whether both have the same value and metadata. The time and the remembered writes are ignored.
+    /// Whether both have the same value and metadata. The times of writing and expiry, and the remembered writes, are
+    /// ignored.
     pub fn says_the_same(&self, other: &Self) -> bool {
         let plain = |content: &Self| {
             let mut plain = Self { modified: HybridTime::default(), ..content.clone() };
             plain.forget_writes();
+            plain.set_expires_at_ms(None);
             plain
         };
         plain(self) == plain(other)
@@ -147,7 +149,7 @@ impl Content {
                 return Err(KvInputError::Entries { field, count });
             }
         }
-        for name in self.metadata.keys() {
+        for (name, _) in self.user_metadata() {
             check_text("the name of a metadata entry", name, ENTRY_NAME_BYTES_MAX)?;
         }
         for link in &self.links {

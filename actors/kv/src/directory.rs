@@ -9,6 +9,7 @@
 pub(crate) mod copies;
 pub(crate) mod links;
 pub(crate) mod searched;
+pub(crate) mod ttl;
 
 #[doc(hidden)]
 pub use links::kept_from_links;

@@ -266,6 +266,7 @@ impl IndexQuery {
     pub(crate) fn cover(
         &self,
         snapshot: &Snapshot,
+        now_ms: u64,
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(Seen<'_, KvRow>) -> Flow,
     ) -> Result<(), KvError> {
@@ -286,22 +287,47 @@ impl IndexQuery {
         };
 
         let mut visited_bytes = 0;
-        Ok(snapshot.scan(&self.rows_within(&prefix, after), Direction::Ascending, &mut |stored, value| {
+        let mut failure = None;
+        snapshot.scan(&self.rows_within(&prefix, after), Direction::Ascending, &mut |stored, value| {
             let position = stored.get(prefix.len()..).unwrap_or_default();
             let row = [position, if has_keys_as_terms { &[] } else { entries::long_entry(value) }].concat();
             let is_shown = if has_keys_as_terms {
-                rows::standing(value).is_some_and(|standing| standing.is_readable_in(self.conflicts))
+                rows::standing(value, now_ms).is_some_and(|standing| standing.is_readable_in(self.conflicts))
             } else {
                 entries::is_shown(value, self.conflicts)
             };
-            let flow = match self.entry_of(&row).filter(|entry| is_shown && is_wanted(entry)) {
-                Some(entry) => {
-                    name.truncate(bucket_bytes);
-                    name.extend(entry.key);
-                    visit(Seen::Row { routing_key: &name, row: KvRow(row.into(), Standing::Readable) })
+            let may_expire = !has_keys_as_terms && entries::may_expire(value);
+
+            let mut is_found = false;
+            if let Some(entry) =
+                self.entry_of(&row).filter(|entry| (is_shown || may_expire) && is_wanted(entry))
+            {
+                name.truncate(bucket_bytes);
+                name.extend(entry.key);
+                is_found = is_shown;
+
+                // Only the object knows which of its values have the entry, and when they expire.
+                if may_expire {
+                    let object_row = match snapshot.get(&name) {
+                        Ok(object_row) => object_row.unwrap_or_default(),
+                        Err(error) => {
+                            failure = Some(error);
+                            return Flow::Break(());
+                        }
+                    };
+                    visited_bytes += object_row.len();
+                    let mut item = rows::read(&name, &object_row).ok();
+                    if item.as_mut().is_some_and(|item| item.object.expire(|| now_ms)) {
+                        is_found = entries::has_shown(item.as_ref(), stored, self.conflicts);
+                    }
                 }
-                None => visit(Seen::Nothing { key: position }),
-            };
+            }
+
+            let flow = visit(if is_found {
+                Seen::Row { routing_key: &name, row: KvRow(row.into(), Standing::Readable) }
+            } else {
+                Seen::Nothing { key: position }
+            });
 
             visited_bytes += value.len();
             if visited_bytes < VISITED_BYTES_MAX || flow.is_break() {
@@ -309,7 +335,8 @@ impl IndexQuery {
             }
             visited_bytes = 0;
             visit(Seen::Enough)
-        })?)
+        })?;
+        failure.map_or(Ok(()), |error| Err(error.into()))
     }
 }
 

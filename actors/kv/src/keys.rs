@@ -18,9 +18,12 @@ use ringwork_core::limits::VISITED_BYTES_MAX;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::question::{Question, Row, Seen};
 use ringwork_core::module::store::{Direction, Flow};
-use ringwork_core::wire::Wire;
+use ringwork_core::wire::{Wire, codec};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
+
+/// In place of a bucket type, this says that the bucket holds a time and another list. No type has such a name.
+const TIMED_TYPE: &str = "\0time";
 
 /// The lists that a vnode can return.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +40,27 @@ pub enum KvList {
         /// The bucket type.
         bucket_type: String,
     },
+}
+
+impl KvList {
+    /// The same list without the values that have expired at `now_ms`. All replicas get the same time, so their pages
+    /// agree. Only members with the feature `kv-expiry` understand it.
+    #[doc(hidden)]
+    pub fn at(self, now_ms: u64) -> Self {
+        // Texts and numbers of a limited size can always be encoded.
+        let timed = codec::encode(&(now_ms, self)).unwrap_or_default();
+        Self::Keys { bucket_type: TIMED_TYPE.to_owned(), bucket: timed.into() }
+    }
+
+    /// The reverse of [`Self::at`]. The time of any other list is 0.
+    fn time_and_list(&self) -> Result<(u64, Self), KvError> {
+        match self {
+            Self::Keys { bucket_type, bucket } if bucket_type == TIMED_TYPE => {
+                codec::decode(bucket).map_err(|error| KvError::Unreadable(error.to_string()))
+            }
+            other => Ok((0, other.clone())),
+        }
+    }
 }
 
 /// A key or the bytes of a name, and whether its object can be read.
@@ -72,7 +96,7 @@ impl Question<Kv> for KvList {
     type Row = KvRow;
 
     fn waits_for_repair(&self) -> bool {
-        IndexQuery::in_list(self).is_some()
+        self.time_and_list().is_ok_and(|(_, list)| IndexQuery::in_list(&list).is_some())
     }
 
     fn cover(
@@ -81,12 +105,13 @@ impl Question<Kv> for KvList {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(Seen<'_, KvRow>) -> Flow,
     ) -> Result<(), KvError> {
-        if let Some(query) = IndexQuery::in_list(self) {
-            return query?.cover(snapshot, after, visit);
+        let (now_ms, list) = self.time_and_list()?;
+        if let Some(query) = IndexQuery::in_list(&list) {
+            return query?.cover(snapshot, now_ms, after, visit);
         }
 
         // In a list of keys, the common prefix of the bucket's names is removed.
-        let (mut range, shown_from) = match self {
+        let (mut range, shown_from) = match &list {
             Self::Keys { bucket_type, bucket } => {
                 let range = names_of_bucket(bucket_type, bucket);
                 let prefix = match &range.start {
@@ -116,7 +141,7 @@ impl Question<Kv> for KvList {
         let mut visited_bytes = 0;
         Ok(snapshot.scan(&range, Direction::Ascending, &mut |name, row| {
             let shown = name.get(shown_from..).unwrap_or_default();
-            let flow = match rows::standing(row) {
+            let flow = match rows::standing(row, now_ms) {
                 Some(standing) => visit(Seen::Row { routing_key: name, row: KvRow(shown.into(), standing) }),
                 None => visit(Seen::Nothing { key: shown }),
             };

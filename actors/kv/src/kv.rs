@@ -19,7 +19,7 @@ use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::{KeyUse, Operation, Remembered};
 use crate::parts;
-use crate::reap::Burials;
+use crate::reap::{Burials, Reaping};
 use crate::rows::{self, RowError};
 use replies::{clocks_needing_full_read, joined};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -116,6 +116,7 @@ pub struct Kv {
     pub(crate) config: KvConfig,
     /// Tombstones that this vnode has written and must remove later.
     pub(crate) burials: Burials,
+    pub(crate) reaping: Reaping,
     /// The wall clock of the present turn; 0 if the vnode is not told.
     pub(crate) now_ms: u64,
     /// Whether the keyspace has had no object yet.
@@ -165,6 +166,7 @@ impl Kv {
         if let Some(read) = &read {
             object.join(read);
         }
+        object.expire(|| turn.confirmed_ms());
 
         if let Some(operation) = &operation {
             let key_use = operation.key.map_or(KeyUse::New, |key| object.use_of(key, &content));
@@ -244,9 +246,14 @@ impl Kv {
         if deletes {
             datatype::note_deletion(&mut content, &object, &seen);
         }
+
+        let ends_ms = content.expires_at_ms().and_then(|end_ms| Some((object.history_end_ms()?, end_ms)));
         let dot = turn.dot_unseen_by(&object.context());
         if !object.put(content, &seen, dot, rules.conflicts) {
             return Err(KvError::NoNewDot(name));
+        }
+        if let Some((history_end_ms, end_ms)) = ends_ms {
+            object.mark_history(history_end_ms, end_ms);
         }
 
         if object.len() > self.config.siblings_max && object.len() > siblings_before {
@@ -288,6 +295,7 @@ impl Kv {
     ) -> Result<PutReply, KvError> {
         let before = self.load(&name)?;
         let mut object = before.as_ref().map(|item| item.object.clone()).unwrap_or_default();
+        object.expire(|| turn.confirmed_ms());
         let existed = !object.is_dead();
         let after = HybridTime(object.latest().0.saturating_add(1));
         let modified = turn.stamp_above(object.latest()).time.max(after);
@@ -446,6 +454,7 @@ impl Vnode for Kv {
             store,
             config: config.clone(),
             burials: Burials::default(),
+            reaping: Reaping::default(),
             now_ms: 0,
             is_new,
             repeats_updates: mutant::runs_twice(),
@@ -458,10 +467,15 @@ impl Vnode for Kv {
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, KvError> {
         match command {
-            KvCommand::Get(name) => Ok(Outcome::Reply(KvReply::Object(self.load(&name)?))),
+            KvCommand::Get(name) => {
+                let mut item = self.load(&name)?;
+                item.iter_mut().for_each(|item| _ = item.object.expire(|| turn.confirmed_ms()));
+                Ok(Outcome::Reply(KvReply::Object(item)))
+            }
             KvCommand::Head(name) => {
-                let outline = self.load_abridged(&name)?.map(|item| item.object.outline());
-                Ok(Outcome::Reply(KvReply::Outline(outline)))
+                let mut item = self.load_abridged(&name)?;
+                item.iter_mut().for_each(|item| _ = item.object.expire(|| turn.confirmed_ms()));
+                Ok(Outcome::Reply(KvReply::Outline(item.map(|item| item.object.outline()))))
             }
             KvCommand::Put(put) => Ok(Outcome::Reply(KvReply::Put(self.put(*put, None, turn)?))),
             KvCommand::Write(write) => {
@@ -493,6 +507,7 @@ impl Vnode for Kv {
                 // In a separate turn: if it fails, the next sweep is still scheduled.
                 turn.later(self.config.sweep_interval, KvCommand::Sweep);
                 turn.later(Duration::ZERO, KvCommand::Reap);
+                self.reaping.begin_sweep();
                 Ok(Outcome::Nothing)
             }
             KvCommand::Bury => self.bury_due(turn).map(|()| Outcome::Nothing),

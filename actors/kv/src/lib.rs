@@ -7,7 +7,7 @@
 //! (values with their history, and the item that is replicated), [`context`] (the history as clients see it),
 //! [`operation`] (recognises repeated writes), [`condition`] (conditional requests), [`props`] (bucket properties) and
 //! [`directory`] (where they are stored), [`command`] and [`kv`] (the vnode), with `rows` (the format on disk) and
-//! `reap` (deleted objects), [`keys`] (listings), [`request`] (the quorums of a request), [`index`]
+//! `reap` (deleted and expired objects), [`keys`] (listings), [`request`] (the quorums of a request), [`index`]
 //! (secondary indexes), [`datatype`] (sets, maps and the like), [`mapreduce`] (jobs and their functions).
 
 pub mod blob {
@@ -28,6 +28,9 @@ pub mod internal {
     pub use crate::directory::copies::{needing_all_replicas, own_n_vals};
     pub use crate::directory::links::{meaning, objection, replacement, rules_for_siblings};
     pub use crate::directory::searched::{SearchedPrefixes, searched_prefixes};
+    pub use crate::directory::ttl::{bucket_ttl, ttl_of_object, type_ttl};
+    pub use crate::object::expiry::TTL_METADATA;
+    pub use crate::rows::has_expiring_objects;
 }
 pub mod keys;
 pub mod kv;

@@ -49,6 +49,8 @@ pub const UPDATE_STEPS_MAX: usize = 100_000;
 pub const UPDATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How many maps can be around a field.
 pub const MAP_DEPTH_MAX: usize = 32;
+/// The longest time to live, in seconds: 100 years.
+pub(crate) const TTL_SECONDS_MAX: u64 = 100 * 365 * 86_400;
 /// Tombstones in the queue for removal. Those beyond this number are found by a sweep.
 pub(crate) const BURIALS_WAITING_MAX: usize = 10_000;
 /// Objects whose tombstones are removed, or that are forgotten, in one turn. This is well below the number of items
@@ -136,6 +138,9 @@ pub enum KvInputError {
     /// There are too many entity tags, or one of them is too long.
     #[error("at most {TAGS_MAX} entity tags of at most {TAG_BYTES_MAX} bytes are allowed in a condition")]
     Tags,
+    /// A time to live is invalid, or the value cannot have one.
+    #[error("{0}")]
+    Expiry(String),
     /// A query of an index is invalid.
     #[error("Invalid query: {0}")]
     Query(String),

@@ -9,6 +9,8 @@
 //! An object is *dead* if all its values are tombstones. It is *buried* if it has no values at all and only its history
 //! is left. The history prevents outdated replicas from bringing deleted values back.
 
+pub(crate) mod expiry;
+
 use crate::content::{Content, vtag};
 use crate::counter::Counter;
 use crate::limits::KvInputError;

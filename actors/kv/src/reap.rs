@@ -10,13 +10,16 @@
 //! never back. It does not merge dead states of such objects again. So replicas with different horizons do not keep
 //! sending them to each other. The horizon is [`crate::KvConfig::tombstone_keep`] behind the cluster's stable time,
 //! so no replica, hint or transfer still has the value of a forgotten object.
+//!
+//! Expired values are removed by the confirmed time. If an object only ever had values that expire, a copy that arrives
+//! from anywhere has expired too. Such objects have a horizon of their own, which is the stable time itself.
 
 use crate::command::KvCommand;
 use crate::kv::{DeleteMode, Kv, KvError};
 use crate::limits::REAPED_PER_TURN_MAX;
 use crate::name::ObjectName;
 use crate::object::{KvItem, Object};
-use crate::rows::{self, Dead, DeadName};
+use crate::rows::{self, Horizon, Queue, Queued};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::store::Flow;
 use ringwork_core::module::vnode::{Turn, Vnode};
@@ -36,6 +39,12 @@ const LOST_AFTER_MS: u64 = 30_000;
 const LOOKS_PER_TURN_MAX: usize = 2000;
 /// The pause before the next turn of an unfinished sweep, so that requests are served in between.
 const NEXT_TURN: Duration = Duration::from_millis(100);
+/// The pause between turns while values keep expiring. A steady load would otherwise cause a burst at each sweep.
+const EXPIRE_EVERY: Duration = Duration::from_secs(5);
+/// A turn ends once it has read this much of expired objects.
+const EXPIRED_BYTES_PER_TURN_MAX: usize = 4 * 1024 * 1024;
+/// By the wall clock, a scheduled turn may run this much before its time.
+const EARLY_MS_MAX: u64 = 50;
 
 fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -45,7 +54,7 @@ fn ms(duration: Duration) -> u64 {
 /// them.
 #[derive(Default)]
 pub(crate) struct Burials {
-    waiting: VecDeque<(u64, DeadName)>,
+    waiting: VecDeque<(u64, Queued)>,
     /// The due time of the last scheduled command. No second one is scheduled until it is overdue by
     /// [`LOST_AFTER_MS`]: each one schedules its successor, so two would stay two.
     asked_for_ms: u64,
@@ -66,7 +75,7 @@ impl Burials {
         delay: Duration,
     ) -> Option<Duration> {
         let due_ms = now_ms.saturating_add(ms(delay));
-        self.waiting.push_back((due_ms, DeadName { latest, name }));
+        self.waiting.push_back((due_ms, Queued { time: latest, name }));
         self.ask(now_ms)
     }
 
@@ -80,7 +89,7 @@ impl Burials {
         Some(Duration::from_millis(wait_ms))
     }
 
-    fn due(&self, now_ms: u64) -> Vec<DeadName> {
+    fn due(&self, now_ms: u64) -> Vec<Queued> {
         let due = self.waiting.iter().take_while(|(due_ms, _)| *due_ms <= now_ms).take(REAPED_PER_TURN_MAX);
         due.map(|(_, dead)| dead.clone()).collect()
     }
@@ -88,6 +97,32 @@ impl Burials {
     fn done(&mut self, count: usize) {
         self.waiting.drain(..count.min(self.waiting.len()));
         self.asked_for_ms = 0;
+    }
+}
+
+/// How far the turns of [`KvCommand::Reap`] have come.
+#[derive(Default)]
+pub(crate) struct Reaping {
+    /// Values that expired before this time were removed. Starting there avoids scanning the removed index rows.
+    expired_before_ms: u64,
+    next_turn_ms: u64,
+}
+
+impl Reaping {
+    /// Each sweep starts from the beginning, because an expired value can arrive late, and a turn can fail.
+    pub(crate) fn begin_sweep(&mut self) {
+        self.expired_before_ms = 0;
+    }
+
+    /// Returns whether a turn must be scheduled after `pause`. Each one schedules its successor, so if the turn of a
+    /// sweep added a second one, two would stay two.
+    fn ask(&mut self, now_ms: u64, pause: Duration) -> bool {
+        let is_scheduled =
+            (EARLY_MS_MAX..=ms(EXPIRE_EVERY)).contains(&self.next_turn_ms.saturating_sub(now_ms));
+        if !is_scheduled {
+            self.next_turn_ms = now_ms.saturating_add(ms(pause));
+        }
+        !is_scheduled
     }
 }
 
@@ -105,11 +140,11 @@ impl Kv {
     }
 
     /// Selects the objects that have not changed since, and returns them with their state before and after burying.
-    fn buried_of(&self, dead: &[DeadName]) -> Result<Vec<(KvItem, KvItem)>, KvError> {
+    fn buried_of(&self, dead: &[Queued]) -> Result<Vec<(KvItem, KvItem)>, KvError> {
         let (mut buried, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
         // A tombstone that was written twice is listed twice. The hash trees must learn of its burial only once.
-        for DeadName { latest, name } in
-            dead.iter().filter(|dead| seen.insert((dead.latest, dead.name.bytes())))
+        for Queued { time: latest, name } in
+            dead.iter().filter(|dead| seen.insert((dead.time, dead.name.bytes())))
         {
             let Some(before) = self.load_if_readable(name)?.filter(|item| item.object.latest() == *latest)
             else {
@@ -132,14 +167,58 @@ impl Kv {
         Ok(())
     }
 
-    /// Buries overdue objects, and forgets objects that died long ago.
+    /// Buries overdue objects, forgets objects that died long ago, and removes expired values.
     pub(crate) fn reap(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), KvError> {
         let more_to_bury = self.bury_overdue(turn)?;
-        let more_to_forget = self.forget(turn)?;
-        if more_to_bury || more_to_forget {
-            turn.later(NEXT_TURN, KvCommand::Reap);
+
+        let keep_ms = ms(self.config.tombstone_keep);
+        let step_ms = (keep_ms / HORIZON_STEPS).max(1);
+        let deleted_ms = turn.stable_ms().saturating_sub(keep_ms) / step_ms * step_ms;
+        let more_deleted = self.forget(Horizon::Deleted, deleted_ms)?;
+        let more_expired = self.forget(Horizon::Expired, turn.stable_ms())?;
+
+        let next_expiry = self.remove_expired(turn)?;
+        let pause = (more_to_bury || more_deleted || more_expired).then_some(NEXT_TURN).or(next_expiry);
+        if let Some(pause) = pause.filter(|pause| self.reaping.ask(turn.now_ms(), *pause)) {
+            turn.later(pause, KvCommand::Reap);
         }
         Ok(())
+    }
+
+    /// Returns the pause until the next turn, if more values expire before the next sweep.
+    fn remove_expired(&mut self, turn: &mut Turn<'_, Self>) -> Result<Option<Duration>, KvError> {
+        let confirmed_ms = turn.confirmed_ms();
+        let is_due = |queued: &Queued| queued.time.milliseconds() <= confirmed_ms;
+        let from_ms = self.reaping.expired_before_ms.min(confirmed_ms);
+        let next_sweep_ms = confirmed_ms.saturating_add(ms(self.config.sweep_interval));
+
+        let mut found = Vec::new();
+        rows::visit_queue(&self.store, Queue::Expiring, from_ms..=next_sweep_ms, &mut |queued| {
+            let goes_on = is_due(&queued) && found.len() < REAPED_PER_TURN_MAX;
+            found.push(queued);
+            if goes_on { Flow::Continue(()) } else { Flow::Break(()) }
+        })?;
+
+        let mut bytes = 0;
+        for (done, queued) in found.iter().enumerate() {
+            if !is_due(queued) || done == REAPED_PER_TURN_MAX || bytes >= EXPIRED_BYTES_PER_TURN_MAX {
+                self.reaping.expired_before_ms = queued.time.milliseconds().min(confirmed_ms);
+                return Ok(Some(if is_due(queued) { NEXT_TURN } else { EXPIRE_EVERY }));
+            }
+
+            // The index row is also removed if its object no longer matches.
+            rows::remove_queued(&self.store, Queue::Expiring, queued);
+            let Some(before) = self.load_if_readable(&queued.name)? else { continue };
+            bytes += before.object.bytes();
+
+            let mut after = before.clone();
+            if after.object.expire(|| confirmed_ms) {
+                self.keep_buried(vec![(before, after)], turn)?;
+            }
+        }
+
+        self.reaping.expired_before_ms = confirmed_ms;
+        Ok((!found.is_empty()).then_some(EXPIRE_EVERY))
     }
 
     fn bury_overdue(&mut self, turn: &mut Turn<'_, Self>) -> Result<bool, KvError> {
@@ -148,9 +227,9 @@ impl Kv {
         let overdue_ms = now_ms.saturating_sub(ms(delay + OVERDUE));
         let long_overdue_ms = now_ms.saturating_sub(ms(delay + LONG_OVERDUE));
         let (mut found, mut looks) = (Vec::new(), 0);
-        rows::visit_dead(&self.store, Dead::WithTombstones, overdue_ms, &mut |dead| {
+        rows::visit_queue(&self.store, Queue::WithTombstones, 0..=overdue_ms, &mut |dead| {
             looks += 1;
-            let anybodys = dead.latest.milliseconds() <= long_overdue_ms;
+            let anybodys = dead.time.milliseconds() <= long_overdue_ms;
             if anybodys || place.is_first_for(Self::SERVICE, dead.name.bytes()) {
                 found.push(dead);
             }
@@ -167,67 +246,68 @@ impl Kv {
 
     /// The time up to which dead objects are forgotten. One in the future is left from a clock that was ahead, and
     /// would swallow every new tombstone.
-    fn horizon_ms(&self) -> Result<u64, KvError> {
-        let stored_ms = rows::horizon_ms(&self.store)?;
+    fn horizon_ms(&self, horizon: Horizon) -> Result<u64, KvError> {
+        let stored_ms = rows::horizon_ms(&self.store, horizon)?;
         Ok(if self.now_ms > 0 && stored_ms >= self.now_ms { 0 } else { stored_ms })
     }
 
     /// Whether an object is dead and older than the horizon of this vnode.
     pub(crate) fn is_forgotten(&self, object: &Object) -> Result<bool, KvError> {
-        if !object.is_dead() {
+        let Some((queue, time)) = object.is_dead().then(|| rows::queue_of(object)).flatten() else {
             return Ok(false);
-        }
-        let horizon_ms = self.horizon_ms()?;
-        Ok(horizon_ms > 0 && object.latest().milliseconds() <= horizon_ms)
+        };
+        let horizon_ms =
+            self.horizon_ms(if queue == Queue::Expired { Horizon::Expired } else { Horizon::Deleted })?;
+        Ok(horizon_ms > 0 && time.milliseconds() <= horizon_ms)
     }
 
-    fn forget(&mut self, turn: &mut Turn<'_, Self>) -> Result<bool, KvError> {
-        let keep_ms = ms(self.config.tombstone_keep);
-        let step_ms = (keep_ms / HORIZON_STEPS).max(1);
-        let target_ms = turn.stable_ms().saturating_sub(keep_ms) / step_ms * step_ms;
-        let horizon_ms = self.horizon_ms()?;
-        if horizon_ms != rows::horizon_ms(&self.store)? {
-            rows::set_horizon(&self.store, horizon_ms);
+    /// Moves a horizon towards `target_ms`. Returns whether more objects remain to be forgotten.
+    fn forget(&mut self, horizon: Horizon, target_ms: u64) -> Result<bool, KvError> {
+        let horizon_ms = self.horizon_ms(horizon)?;
+        if horizon_ms != rows::horizon_ms(&self.store, horizon)? {
+            rows::set_horizon(&self.store, horizon, horizon_ms);
         }
         if target_ms <= horizon_ms {
             return Ok(false);
         }
 
         let mut found = Vec::new();
-        for which in [Dead::WithTombstones, Dead::Buried] {
+        for queue in horizon.queues() {
             let mut of_kind = 0;
-            rows::visit_dead(&self.store, which, target_ms, &mut |dead| {
-                found.push((which, dead));
+            rows::visit_queue(&self.store, *queue, 0..=target_ms, &mut |dead| {
+                found.push((*queue, dead));
                 of_kind += 1;
                 if of_kind > REAPED_PER_TURN_MAX { Flow::Break(()) } else { Flow::Continue(()) }
             })?;
         }
-        // In an empty keyspace no horizon is written, because the keyspace would then count as used forever.
-        if horizon_ms == 0 && found.is_empty() && self.is_empty()? {
+        // In an empty keyspace no horizon is written, because the keyspace would then count as used forever. And most
+        // keyspaces never have an expired object.
+        if horizon_ms == 0 && found.is_empty() && (horizon == Horizon::Expired || self.is_empty()?) {
             return Ok(false);
         }
 
-        found.sort_by_key(|(_, dead)| dead.latest);
+        found.sort_by_key(|(_, dead)| dead.time);
         // Some objects that remain may have died in the same millisecond as the first of them, so the horizon is set
         // before it.
         let (more, through_ms) = match found.get(REAPED_PER_TURN_MAX) {
-            Some((_, first_left)) => {
-                (true, first_left.latest.milliseconds().saturating_sub(1).min(target_ms))
-            }
+            Some((_, first_left)) => (true, first_left.time.milliseconds().saturating_sub(1).min(target_ms)),
             None => (false, target_ms),
         };
 
-        for (which, dead) in found.iter().take(REAPED_PER_TURN_MAX) {
-            let found = self.load_if_readable(&dead.name)?;
-            if let Some(item) = found.filter(|item| item.object.latest() == dead.latest) {
+        for (queue, dead) in found.iter().take(REAPED_PER_TURN_MAX) {
+            let is_unchanged = |item: &KvItem| {
+                item.object.is_dead()
+                    && rows::queue_of(&item.object).is_some_and(|(_, time)| time == dead.time)
+            };
+            if let Some(item) = self.load_if_readable(&dead.name)?.filter(is_unchanged) {
                 rows::keep(&self.store, Some(&item), None)?;
             }
             // The index row is also removed if its object no longer matches.
-            rows::remove_dead(&self.store, *which, dead);
+            rows::remove_queued(&self.store, *queue, dead);
         }
 
         if through_ms > horizon_ms {
-            rows::set_horizon(&self.store, through_ms);
+            rows::set_horizon(&self.store, horizon, through_ms);
         }
         Ok(more)
     }

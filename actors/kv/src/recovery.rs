@@ -31,7 +31,7 @@ enum Shown {
 }
 
 impl Shown {
-    fn of(object: &Object, conflicts: Conflicts) -> Self {
+    fn of(object: &Object, conflicts: Conflicts, now_ms: u64) -> Self {
         let is_used = |datatype: &Datatype| {
             object.siblings().any(|of| of.content.content_type == datatype.content_type())
         };
@@ -41,7 +41,9 @@ impl Shown {
             }
         }
 
-        let shown = object.clone().shown(conflicts);
+        let mut unexpired = object.clone();
+        unexpired.expire(|| now_ms);
+        let shown = unexpired.shown(conflicts);
         let mut values =
             Vec::from_iter(shown.siblings().map(|of| of.content).filter(|of| !of.deleted).cloned());
         values.sort_by_key(|content| content.modified);
@@ -84,10 +86,10 @@ impl Rules for Objects {
         let [saved_object, object] = [saved, current].map(|item| item.map_or(&nothing, |item| &item.object));
         let now = conflicts(&self.current, name).map_err(|error| error.to_string())?;
         let then = if saved.is_some() { conflicts(&self.saved, name) } else { Ok(now) };
-        let shown = Shown::of(saved_object, then.map_err(|error| error.to_string())?);
+        let shown = Shown::of(saved_object, then.map_err(|error| error.to_string())?, self.goal.now_ms);
 
         let pair = Pair { goal: self.goal, saved: saved_object, shown, current: object, conflicts: now };
-        let finding = pair.finding(&Shown::of(object, now));
+        let finding = pair.finding(&Shown::of(object, now, self.goal.now_ms));
         Ok(finding.with(match current {
             _ if !finding.needs_write() => None,
             None => saved.cloned(),
@@ -131,8 +133,10 @@ impl Pair<'_> {
                     Conflicts::First => &before[..1],
                     Conflicts::Latest | Conflicts::Overwrite => &before[before.len() - 1..],
                 };
-                before.len() == now.len()
-                    && before.iter().zip(now).all(|(one, other)| one.says_the_same(other))
+                let is_same = |(one, other): (&Content, &Content)| {
+                    one.says_the_same(other) && one.expires_at_ms() == other.expires_at_ms()
+                };
+                before.len() == now.len() && before.iter().zip(now).all(is_same)
             }
             (Shown::Typed(datatype, before), Shown::Typed(same, now)) if datatype == same => {
                 if !self.goal.is_rollback && of_datatypes::lacks_deleted(*datatype, self.saved, self.current)
@@ -223,13 +227,13 @@ mod tests {
         let (saved, wrong) = (&siblings(2), &siblings(3));
         for conflicts in [Conflicts::Siblings, Conflicts::Latest] {
             let pair = |now_ms, current| {
-                let shown = Shown::of(saved, Conflicts::Siblings);
+                let shown = Shown::of(saved, Conflicts::Siblings, 0);
                 Pair { goal: Goal::rollback(now_ms), saved, shown, current, conflicts }
             };
 
             let mut both = pair(5, wrong).next().unwrap();
             both.join(&pair(6, wrong).next().unwrap());
-            assert_eq!(pair(7, &both).finding(&Shown::of(&both, conflicts)), Finding::Untouched);
+            assert_eq!(pair(7, &both).finding(&Shown::of(&both, conflicts, 0)), Finding::Untouched);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The format of a vnode's keyspace: the rows of objects, and index rows for finding deleted ones. This is the format
-//! on disk, so it must not change. This module does not decide when objects are buried or forgotten.
+//! The format of a vnode's keyspace: the rows of objects, and index rows for finding deleted and expired ones. This is
+//! the format on disk, so it must not change. This module does not decide when objects are buried or forgotten.
 //!
 //! | key | value |
 //! |---|---|
@@ -7,13 +7,17 @@
 //! | NUL `t`, time, name | empty: the object is dead and has tombstones; the time is that of its latest write |
 //! | NUL `g`, time, name | empty: the object is buried |
 //! | NUL `h` | the horizon: dead objects up to this millisecond have been forgotten |
+//! | NUL `e`, time, name | empty: the first value of the object expires at this time |
+//! | NUL `f`, time, name | empty: the object is buried, and all values that it ever had expire by this time |
+//! | NUL `F` | the horizon of those objects |
 //! | NUL `p`, SHA-1 of a name, id | a part of a large value, or with one more byte a slice of it: see `parts` |
 //! | NUL `i`, NUL `l`, NUL `x` | secondary indexes: see [`crate::index`] |
 //!
 //! Numbers have eight bytes, highest first. No name begins with a NUL.
 //!
 //! Whether an object can be read depends on the bucket, which rows do not know. 0: it can be read. 1: it cannot. 2: it
-//! cannot be read in buckets where the latest value counts, because that is a tombstone; in other buckets it can.
+//! cannot be read in buckets where the latest value counts, because that is a tombstone; in other buckets it can. 3:
+//! that depends on the time, because a value expires.
 
 use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object};
@@ -21,11 +25,11 @@ use crate::parts;
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::limits::STORE_VALUE_BYTES_MAX;
-use ringwork_core::module::keyspace::{Keyspace, Read};
+use ringwork_core::module::keyspace::{Keyspace, Read, Snapshot};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::wire::{WireError, codec};
 use serde::{Deserialize, Serialize};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const LAYOUT: u8 = 1;
@@ -35,9 +39,7 @@ const SMALL_ROW_BYTES: usize = 256;
 const ALIVE: u8 = 0;
 const DEAD: u8 = 1;
 const DELETED_LAST: u8 = 2;
-const TOMBSTONES: [u8; 2] = [0, b't'];
-const GRAVES: [u8; 2] = [0, b'g'];
-const HORIZON: [u8; 2] = [0, b'h'];
+const EXPIRING: u8 = 3;
 /// The first possible byte of a name.
 const FIRST_NAME: [u8; 1] = [1];
 
@@ -94,10 +96,11 @@ fn printed(key: &[u8]) -> String {
 
 /// Encodes the row of an object.
 pub(crate) fn write(item: &KvItem) -> Result<Vec<u8>, RowError> {
-    let standing = match (item.object.is_dead(), item.object.is_dead_in(Conflicts::Latest)) {
-        (true, _) => DEAD,
-        (false, true) => DELETED_LAST,
-        (false, false) => ALIVE,
+    let standing = match standing_of(&item.object) {
+        None => DEAD,
+        Some(_) if item.object.first_end_ms().is_some() => EXPIRING,
+        Some(Standing::DeletedLast) => DELETED_LAST,
+        Some(Standing::Readable) => ALIVE,
     };
     let mut row = Vec::with_capacity(SMALL_ROW_BYTES);
     row.extend_from_slice(&[LAYOUT, standing]);
@@ -153,10 +156,21 @@ impl Standing {
     }
 }
 
-/// The standing in an object's row; `None` for a dead object. Unreadable rows count as readable objects, because a list
-/// with a missing key is worse than one with a superfluous key.
-pub(crate) fn standing(row: &[u8]) -> Option<Standing> {
+/// `None` for a dead object.
+fn standing_of(object: &Object) -> Option<Standing> {
+    let is_deleted_last = object.is_dead_in(Conflicts::Latest);
+    (!object.is_dead()).then_some(if is_deleted_last { Standing::DeletedLast } else { Standing::Readable })
+}
+
+/// The standing in an object's row at a time; `None` for a dead object. Unreadable rows count as readable objects,
+/// because a list with a missing key is worse than one with a superfluous key.
+pub(crate) fn standing(row: &[u8], now_ms: u64) -> Option<Standing> {
     match row {
+        [LAYOUT, EXPIRING, body @ ..] => {
+            let Ok(mut object) = codec::decode::<Object>(body) else { return Some(Standing::Readable) };
+            object.expire(|| now_ms);
+            standing_of(&object)
+        }
         [LAYOUT, DEAD, ..] => None,
         [LAYOUT, DELETED_LAST, ..] => Some(Standing::DeletedLast),
         _ => Some(Standing::Readable),
@@ -186,17 +200,27 @@ pub(crate) fn has_objects(read: &dyn Read) -> Result<bool, StoreError> {
     Ok(has_one)
 }
 
-fn index_key(prefix: [u8; 2], latest: HybridTime, name: &ObjectName) -> Vec<u8> {
-    [prefix.as_slice(), &latest.0.to_be_bytes(), name.bytes()].concat()
+fn index_key(queue: Queue, time: HybridTime, name: &ObjectName) -> Vec<u8> {
+    [queue.prefix().as_slice(), &time.0.to_be_bytes(), name.bytes()].concat()
 }
 
-/// The key of the index row for a dead object; `None` if it is not dead.
-fn dead_key(item: &KvItem) -> Option<Vec<u8>> {
-    if !item.object.is_dead() {
-        return None;
+/// The queue in which an object waits, and its time there. `None` if it lives and has no value that expires.
+pub(crate) fn queue_of(object: &Object) -> Option<(Queue, HybridTime)> {
+    if !object.is_dead() {
+        return Some((Queue::Expiring, HybridTime::at_ms(object.first_end_ms()?)));
     }
-    let prefix = if item.object.is_buried() { GRAVES } else { TOMBSTONES };
-    Some(index_key(prefix, item.object.latest(), &item.name))
+    if !object.is_buried() {
+        return Some((Queue::WithTombstones, object.latest()));
+    }
+
+    Some(match object.history_end_ms() {
+        Some(end_ms @ 1..) => (Queue::Expired, HybridTime::at_ms(end_ms)),
+        _ => (Queue::Buried, object.latest()),
+    })
+}
+
+fn queue_key(item: &KvItem) -> Option<Vec<u8>> {
+    queue_of(&item.object).map(|(queue, time)| index_key(queue, time, &item.name))
 }
 
 /// Stages the new state of an object, or its removal, and reports the change for the comparison of replicas.
@@ -210,10 +234,11 @@ pub(crate) fn keep(
     parts::keep(keyspace, before, after);
     crate::index::entries::keep(keyspace, before, after);
 
-    let (was_dead, is_dead) = (before.and_then(dead_key), after.and_then(dead_key));
-    if was_dead != is_dead {
-        was_dead.into_iter().for_each(|key| keyspace.remove(key));
-        is_dead.into_iter().for_each(|key| keyspace.put(key, Vec::new()));
+    let old_key = before.and_then(queue_key);
+    let new_key = after.and_then(queue_key);
+    if old_key != new_key {
+        old_key.into_iter().for_each(|key| keyspace.remove(key));
+        new_key.into_iter().for_each(|key| keyspace.put(key, Vec::new()));
     }
     let Some((row, item)) = row.zip(after) else {
         before.iter().for_each(|item| keyspace.remove(item.name.shared()));
@@ -230,49 +255,56 @@ pub(crate) fn keep(
     Ok(())
 }
 
-/// The two kinds of dead objects.
+/// The index rows of objects that wait for some time to come. An object is in one queue at most.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Dead {
-    /// Objects with tombstones.
+pub(crate) enum Queue {
+    /// Dead objects with tombstones, by the time of their latest write.
     WithTombstones,
-    /// Buried objects.
+    /// Buried objects, likewise.
     Buried,
+    /// Objects with a value that expires, by the first end.
+    Expiring,
+    /// Buried objects that only ever had such values, by the last end.
+    Expired,
 }
 
 /// The contents of an index row.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct DeadName {
-    pub(crate) latest: HybridTime,
+pub(crate) struct Queued {
+    pub(crate) time: HybridTime,
     pub(crate) name: ObjectName,
 }
 
-impl Dead {
+impl Queue {
     fn prefix(self) -> [u8; 2] {
         match self {
-            Self::WithTombstones => TOMBSTONES,
-            Self::Buried => GRAVES,
+            Self::WithTombstones => [0, b't'],
+            Self::Buried => [0, b'g'],
+            Self::Expiring => [0, b'e'],
+            Self::Expired => [0, b'f'],
         }
     }
 }
 
 /// Stages the removal of an index row.
-pub(crate) fn remove_dead(keyspace: &Keyspace, which: Dead, dead: &DeadName) {
-    keyspace.remove(index_key(which.prefix(), dead.latest, &dead.name));
+pub(crate) fn remove_queued(keyspace: &Keyspace, queue: Queue, queued: &Queued) {
+    keyspace.remove(index_key(queue, queued.time, &queued.name));
 }
 
-/// Visits dead objects up to this millisecond, the oldest first, until `visit` breaks.
-pub(crate) fn visit_dead(
+/// Visits the objects of a queue within these milliseconds, the earliest first, until `visit` breaks.
+pub(crate) fn visit_queue(
     read: &dyn Read,
-    which: Dead,
-    through_ms: u64,
-    visit: &mut dyn FnMut(DeadName) -> Flow,
+    queue: Queue,
+    within_ms: RangeInclusive<u64>,
+    visit: &mut dyn FnMut(Queued) -> Flow,
 ) -> Result<(), StoreError> {
-    let prefix = which.prefix();
-    let end = HybridTime::at_ms(through_ms.saturating_add(1)).0.to_be_bytes();
+    let prefix = queue.prefix();
+    let key_at = |time_ms| [prefix.as_slice(), &HybridTime::at_ms(time_ms).0.to_be_bytes()].concat().into();
     let range = KeyRange {
-        start: Bound::Included(Bytes::copy_from_slice(&prefix)),
-        end: Bound::Excluded([prefix.as_slice(), &end].concat().into()),
+        start: Bound::Included(key_at(*within_ms.start())),
+        end: Bound::Excluded(key_at(within_ms.end().saturating_add(1))),
     };
+
     let mut checked = Ok(());
     read.scan(&range, Direction::Ascending, &mut |key, value| {
         checked = StoreError::check_unversioned("the row of a deleted object", value, 0);
@@ -280,25 +312,61 @@ pub(crate) fn visit_dead(
             return Flow::Break(());
         }
         let rest = key.get(prefix.len()..).unwrap_or_default();
-        let found = rest.split_first_chunk::<8>().and_then(|(latest, name)| {
-            let latest = HybridTime(u64::from_be_bytes(*latest));
-            Some(DeadName { latest, name: ObjectName::from_bytes(name)? })
+        let found = rest.split_first_chunk::<8>().and_then(|(time, name)| {
+            let time = HybridTime(u64::from_be_bytes(*time));
+            Some(Queued { time, name: ObjectName::from_bytes(name)? })
         });
         found.map_or(Flow::Continue(()), &mut *visit)
     })?;
     checked
 }
 
+/// Whether there are objects that expire, or what is left of them. If that cannot be read, the vnode has to report it.
+pub fn has_expiring_objects(read: &Snapshot) -> bool {
+    [Queue::Expiring, Queue::Expired].into_iter().any(|queue| {
+        let mut has_one = false;
+        let visited = visit_queue(read, queue, 0..=u64::MAX, &mut |_| {
+            has_one = true;
+            Flow::Break(())
+        });
+        has_one || visited.is_err()
+    })
+}
+
+/// A time up to which a vnode has forgotten dead objects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Horizon {
+    Deleted,
+    Expired,
+}
+
+impl Horizon {
+    /// The objects that it applies to.
+    pub(crate) fn queues(self) -> &'static [Queue] {
+        match self {
+            Self::Deleted => &[Queue::WithTombstones, Queue::Buried],
+            Self::Expired => &[Queue::Expired],
+        }
+    }
+
+    fn key(self) -> [u8; 2] {
+        match self {
+            Self::Deleted => [0, b'h'],
+            Self::Expired => [0, b'F'],
+        }
+    }
+}
+
 /// The millisecond up to which dead objects have been forgotten; 0 if none have been.
-pub(crate) fn horizon_ms(read: &dyn Read) -> Result<u64, StoreError> {
-    let Some(kept) = read.get(&HORIZON)? else { return Ok(0) };
+pub(crate) fn horizon_ms(read: &dyn Read, horizon: Horizon) -> Result<u64, StoreError> {
+    let Some(kept) = read.get(&horizon.key())? else { return Ok(0) };
     StoreError::check_unversioned("the row of the last deletion that was forgotten", &kept, 8)?;
     Ok(<[u8; 8]>::try_from(kept.as_ref()).map_or(0, u64::from_be_bytes))
 }
 
 /// Stages a new horizon.
-pub(crate) fn set_horizon(keyspace: &Keyspace, through_ms: u64) {
-    keyspace.put(HORIZON.to_vec(), through_ms.to_be_bytes().to_vec());
+pub(crate) fn set_horizon(keyspace: &Keyspace, horizon: Horizon, through_ms: u64) {
+    keyspace.put(horizon.key().to_vec(), through_ms.to_be_bytes().to_vec());
 }
 
 #[cfg(test)]
@@ -327,19 +395,19 @@ mod tests {
         // not deleted; the latest time.
         assert_eq!(row, [1, 0, 1, 7, 5, 1, 5, 1, b'v', 1, b't', 0, 0, 0, 0, 0, 9, 0, 9]);
         assert_eq!(read(item().name.bytes(), &row), Ok(item()));
-        assert_eq!(standing(&row), Some(Standing::Readable));
+        assert_eq!(standing(&row, 0), Some(Standing::Readable));
         let tombstone = Content { modified: HybridTime(10), ..Content::tombstone() };
         let mut gone = item();
         assert!(gone.object.put(tombstone, &CausalContext::new(), dot(6), Conflicts::Siblings));
         let row = write(&gone).unwrap();
-        assert_eq!((row[1], standing(&row)), (2, Some(Standing::DeletedLast)));
+        assert_eq!((row[1], standing(&row, 0)), (2, Some(Standing::DeletedLast)));
         let seen = gone.object.context();
         assert!(gone.object.put(Content::tombstone(), &seen, dot(7), Conflicts::Siblings));
         let row = write(&gone).unwrap();
-        assert_eq!((row[1], standing(&row)), (1, None));
-        assert_eq!(standing(&[LAYOUT, 9]), Some(Standing::Readable), "of a later release, perhaps");
+        assert_eq!((row[1], standing(&row, 0)), (1, None));
+        assert_eq!(standing(&[LAYOUT, 9], 0), Some(Standing::Readable), "of a later release, perhaps");
         assert_eq!(
-            index_key(GRAVES, HybridTime(258), &item().name),
+            index_key(Queue::Buried, HybridTime(258), &item().name),
             b"\0g\0\0\0\0\0\0\x01\x02default\0b\0\0k"
         );
     }

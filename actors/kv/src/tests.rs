@@ -1,5 +1,6 @@
 //! Tests of the vnode, by subject.
 
+mod expiry;
 mod large;
 mod laws;
 mod reaping;

@@ -40,6 +40,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "compared-pages",
                     "disk-health",
                     "key-lookups",
+                    "kv-expiry",
                     "kv-indexes-and-types",
                     "large-schemas",
                     "late-messages",
@@ -49,6 +50,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "ordered-writes",
                     "replication",
                     "search-details",
+                    "search-schemas",
                     "shared-settings",
                     "stable-time",
                     "typed-values"

@@ -63,7 +63,7 @@ fn shown(sibling: Sibling<'_>, has_value: bool) -> messages::Content {
         links: content.links.iter().map(link).collect(),
         modified_s: u32::try_from(modified_ms / 1000).ok(),
         modified_us: Some((modified_ms % 1000) as u32 * 1000),
-        metadata: content.metadata.iter().map(|(name, value)| pair(name, bytes(value))).collect(),
+        metadata: content.user_metadata().map(|(name, value)| pair(name, bytes(value))).collect(),
         indexes: content.indexes.iter().map(|entry| pair(&entry.field, entry.term.text().into())).collect(),
         deleted: content.deleted.then_some(true),
     }

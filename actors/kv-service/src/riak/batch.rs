@@ -7,6 +7,7 @@ use super::{Riak, TIMEOUT_MAX, value};
 use crate::permissions::Action;
 use crate::portable::{self, Data};
 use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
+use crate::ttl;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::routing::quorum::Refusal;
@@ -68,6 +69,8 @@ struct Operation {
     indexes: Vec<(String, Data)>,
     #[serde(default)]
     links: Vec<(Data, Data, String)>,
+    ttl: Option<u64>,
+    expires_at: Option<String>,
 }
 
 /// The status and the contents of the answer that the operation would get alone.
@@ -173,9 +176,9 @@ fn failed(fault: Fault) -> Outcome {
 
 impl Operation {
     fn has_content(&self) -> bool {
-        let texts = [&self.content_type, &self.content_encoding];
+        let texts = [&self.content_type, &self.content_encoding, &self.expires_at];
         let has_lists = !(self.metadata.is_empty() && self.indexes.is_empty() && self.links.is_empty());
-        self.value.is_some() || texts.iter().any(|text| text.is_some()) || has_lists
+        self.value.is_some() || self.ttl.is_some() || texts.iter().any(|text| text.is_some()) || has_lists
     }
 
     fn into_content(self) -> Result<Content, String> {
@@ -188,7 +191,10 @@ impl Operation {
         }
 
         content.content_encoding = self.content_encoding;
-        portable::add_description(&mut content, (self.metadata, self.indexes, self.links)).map(|()| content)
+        portable::add_description(&mut content, (self.metadata, self.indexes, self.links))?;
+
+        let seconds = self.ttl.map(|seconds| seconds.to_string());
+        ttl::apply(&mut content, seconds.as_deref(), self.expires_at.as_deref()).map(|()| content)
     }
 }
 

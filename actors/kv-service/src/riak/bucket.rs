@@ -8,12 +8,15 @@ use crate::store::AskedProps;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_http::front::access::Caller;
-use ringwork_kv::DEFAULT_TYPE;
 use ringwork_kv::props::change::read_document;
 
-pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault> {
+fn document(riak: &Riak, bucket: &Bucket) -> Result<serde_json::Value, Fault> {
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
-    Ok(json(props.bucket_document(&bucket.name).to_string()))
+    Ok(riak.store.with_ttl(props.bucket_document(&bucket.name), &bucket.bucket_type, Some(&bucket.name)))
+}
+
+pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault> {
+    Ok(json(document(riak, bucket)?.to_string()))
 }
 
 async fn asked(riak: &Riak, request: &HttpRequest, payload: Payload) -> Result<AskedProps, Fault> {
@@ -47,7 +50,7 @@ pub(super) fn type_props(riak: &Riak, bucket_type: &str) -> Result<HttpResponse,
     let props = riak.store.type_props(bucket_type)?;
     let claimant = riak.app.administration.cluster_status().claimant;
     let claimant = claimant.map_or_else(String::new, |claimant| claimant.to_string());
-    Ok(json(props.type_document(true, &claimant).to_string()))
+    Ok(json(riak.store.with_ttl(props.type_document(true, &claimant), bucket_type, None).to_string()))
 }
 
 pub(super) async fn set_type_props(
@@ -71,7 +74,7 @@ pub(super) async fn old(
     let parameters = Parameters::of(request.query_string())?;
     let document = match parameters.get("props") {
         Some("false") => None,
-        _ => Some(riak.store.bucket_props(DEFAULT_TYPE, &bucket.name)?.bucket_document(&bucket.name)),
+        _ => Some(document(riak, bucket)?),
     };
     match (parameters.get("keys"), document) {
         (Some("true" | "stream"), document) => list::keys(riak, request, bucket, document).await,

@@ -7,8 +7,8 @@ use super::path::Bucket;
 use super::query::Parameters;
 use super::render::View;
 use super::{Riak, TIMEOUT_MAX, value};
-use crate::portable;
 use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
+use crate::{portable, ttl};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::web::{Bytes, Payload};
@@ -73,6 +73,16 @@ impl ObjectRequest {
             _ => self.parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX)?,
         };
         Ok(Request { quorums: self.parameters.quorums()?, within, ..Request::new(&self.name, &self.props) })
+    }
+
+    /// The same for the update of a counter or another data type.
+    pub(super) fn update_request(&self) -> Result<Request<'_>, Fault> {
+        if self.parameters.get("ttl").is_some() {
+            return Err(Fault::bad_request(
+                "counters and other data types cannot expire, so they take no ttl",
+            ));
+        }
+        self.request()
     }
 
     pub(super) fn n(&self) -> usize {
@@ -167,6 +177,8 @@ pub(super) async fn put(
     if described > 0 {
         portable::describe(&mut content, &description).map_err(Fault::bad_request)?;
     }
+    ttl::apply(&mut content, asked.parameters.get("ttl"), value::optional(headers, ttl::EXPIRES_AT)?)
+        .map_err(Fault::bad_request)?;
 
     // Checked before the write, so that a refusal means that nothing is stored.
     riak.check_value(&asked.name, &asked.props, &content)?;

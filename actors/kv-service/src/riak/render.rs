@@ -5,6 +5,7 @@ use super::fault::Fault;
 use super::link;
 use super::path::Bucket;
 use super::value::{INDEX, META, VCLOCK};
+use crate::ttl::{self, YEAR_9999_MS};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
@@ -21,8 +22,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The header that marks a tombstone.
 pub(super) const DELETED: &str = "x-riak-deleted";
-/// Upper limit for dates, because HTTP cannot represent years after 9999.
-const YEAR_9999_MS: u64 = 253_370_764_800_000;
 const SIBLINGS_TEXT: &str = "text/plain";
 const SIBLINGS_MULTIPART: &str = "multipart/mixed";
 
@@ -210,10 +209,13 @@ fn describe(content: &Content, bucket: &Bucket, headers: &mut HeaderLines) {
     add_last_modified(content.modified.milliseconds(), headers);
     headers.add("link", &link::header(bucket, &content.links));
     content.content_encoding.iter().for_each(|encoding| headers.add("content-encoding", encoding));
+    if let Some(end_ms) = content.expires_at_ms() {
+        headers.add(ttl::EXPIRES_AT, &ttl::end_text(end_ms));
+    }
 
     // Different names can become the same header, for example `Owner` and `owner`. It then has all their values.
     let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, value) in &content.metadata {
+    for (name, value) in content.user_metadata() {
         values.entry(header_name(META, name)).or_default().push(value.clone());
     }
     for entry in &content.indexes {

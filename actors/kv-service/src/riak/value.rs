@@ -25,7 +25,7 @@ fn text<'a>(name: &str, value: &'a [u8]) -> Result<&'a str, Fault> {
 }
 
 /// The text of a header that may occur at most once.
-fn optional<'a>(headers: Headers<'a>, name: &str) -> Result<Option<&'a str>, Fault> {
+pub(super) fn optional<'a>(headers: Headers<'a>, name: &str) -> Result<Option<&'a str>, Fault> {
     let mut values = headers.get_all(name);
     match (values.next(), values.next()) {
         (Some(value), None) => text(name, value).map(Some),

@@ -62,6 +62,7 @@ impl KvStore {
 
     /// Creates a type, or replaces one that is not active yet. The type is ready when every member has it.
     pub async fn create_type(&self, bucket_type: &str, asked: AskedProps) -> Result<(), ChangeFailure> {
+        self.check_ttl_is_known(&asked).await?;
         let (name, quorum) = (bucket_type.to_owned(), self.calls.quorum_defaults());
         self.change(move |metadata, at| directory::create_type(metadata, &name, &asked, quorum, at)).await
     }
@@ -76,6 +77,7 @@ impl KvStore {
 
     /// Changes properties of an active type.
     pub async fn update_type(&self, bucket_type: &str, asked: AskedProps) -> Result<(), ChangeFailure> {
+        self.check_ttl_is_known(&asked).await?;
         let (name, quorum) = (bucket_type.to_owned(), self.calls.quorum_defaults());
         self.change(move |metadata, at| directory::update_type(metadata, &name, &asked, quorum, at)).await
     }
@@ -87,6 +89,7 @@ impl KvStore {
         bucket: &[u8],
         asked: AskedProps,
     ) -> Result<(), ChangeFailure> {
+        self.check_ttl_is_known(&asked).await?;
         let quorum = self.calls.quorum_defaults();
         let (name, bucket) = (bucket_type.to_owned(), bucket.to_vec());
         self.change(move |metadata, at| directory::set_bucket(metadata, (&name, &bucket), &asked, quorum, at))

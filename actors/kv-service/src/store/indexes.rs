@@ -41,8 +41,8 @@ impl KvStore {
 
         self.statistics.queries.add(self.now());
         let replicas = self.replicas_of(bucket_type, bucket);
-        let mut covering =
-            self.calls.coverage(query.to_list(conflicts)).replicas(replicas).after(after).within(within);
+        let list = self.unexpired(query.to_list(conflicts));
+        let mut covering = self.calls.coverage(list).replicas(replicas).after(after).within(within);
         if let Some(rows) = paging.results_max {
             covering = covering.rows_max(rows);
         }

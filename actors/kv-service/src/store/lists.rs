@@ -20,7 +20,8 @@ impl KvStore {
         let question = KvList::Keys { bucket_type: bucket_type.to_owned(), bucket: bucket.into() };
         let replicas = self.replicas_of(bucket_type, bucket);
         self.statistics.lists.add(self.now());
-        let listing = self.calls.coverage(question).replicas(replicas).within(within).list()?;
+        let listing =
+            self.calls.coverage(self.unexpired(question)).replicas(replicas).within(within).list()?;
         Ok(Keys { listing, conflicts: self.conflicts(bucket_type, bucket) })
     }
 
@@ -117,7 +118,7 @@ impl Buckets {
                     let covering = self
                         .store
                         .calls
-                        .coverage(question)
+                        .coverage(self.store.unexpired(question))
                         .replicas(self.replicas)
                         .after(behind)
                         .within(within);

@@ -38,6 +38,8 @@ pub fn meaning(metadata: &Metadata, name: &str, value: &[u8]) -> Option<Vec<u8>>
         props.extend(
             of_bucket.get("n_val").or(of_type.get("n_val")).map(|given| ("n_val".into(), given.clone())),
         );
+        let ttl = of_bucket.ttl().or(of_type.ttl()).filter(|seconds| *seconds > 0 || of_type.ttl() > Some(0));
+        props.extend(ttl.map(|seconds| ("ttl".into(), seconds.into())));
         props
     };
     let Some((BUCKETS, key)) = name.split_once('/') else {

@@ -9,6 +9,8 @@
 //! | NUL `w` | nothing; it is no longer read |
 //! | NUL `x` | 1 if all objects have their rows; else 0 and the last name that has them |
 //!
+//! The highest of those bits says that a value of the object expires.
+//!
 //! The index is twelve bytes of a hash of type, bucket and name, so that the longest key still fits.
 
 use crate::limits::INDEXED_BYTES_MAX;
@@ -30,6 +32,7 @@ const PROGRESS: &[u8] = b"\0x";
 const BUILT: &[u8] = &[1];
 const UNBUILT: &[u8] = &[0];
 const LAYOUT: u8 = 1;
+const MAY_EXPIRE: u8 = 0x80;
 const HASH_BYTES: usize = 12;
 /// The most bytes of term and key in the key of a row, with the two that end a term.
 pub(super) const POSITION_BYTES_MAX: usize = INDEXED_BYTES_MAX + 2;
@@ -60,6 +63,16 @@ pub(super) fn is_shown(value: &[u8], conflicts: Conflicts) -> bool {
     !matches!(value, [LAYOUT, bits, ..] if bits & bit(conflicts) == 0)
 }
 
+/// Whether the entry with this value is of an object with a value that expires.
+pub(super) fn may_expire(value: &[u8]) -> bool {
+    matches!(value, [LAYOUT, bits, ..] if bits & MAY_EXPIRE != 0)
+}
+
+/// Whether an object has the entry with this key, and readers of its bucket see it.
+pub(super) fn has_shown(item: Option<&KvItem>, row: &[u8], conflicts: Conflicts) -> bool {
+    rows_of(item).get(row).is_some_and(|value| is_shown(value, conflicts))
+}
+
 /// The term and key in the value of a long entry. Empty for other entries.
 pub(super) fn long_entry(value: &[u8]) -> &[u8] {
     value.get(2..).unwrap_or_default()
@@ -72,6 +85,7 @@ fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
     let key = name.key();
     let bucket = &name.bytes()[..name.bytes().len() - key.len()];
+    let expiry_bit = if object.first_end_ms().is_some() { MAY_EXPIRE } else { 0 };
     for sibling in object.siblings().filter(|sibling| !sibling.content.deleted) {
         let bits = if object.len() == 1 && sibling.content.modified == object.latest() {
             HANDLINGS.into_iter().map(bit).sum()
@@ -91,7 +105,7 @@ fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, Vec<u8>> {
             } else {
                 row.extend(whole);
             }
-            rows.entry(row).or_insert(value)[1] |= bits;
+            rows.entry(row).or_insert(value)[1] |= bits | expiry_bit;
         }
     }
     rows

@@ -233,7 +233,8 @@ fn map_identity(input: &MapInput, _: &Value) -> Results {
     }
 
     let value = |content: &Content| {
-        let metadata = json!({ "content-type": content.content_type, "X-Riak-Meta": content.metadata });
+        let of_user = std::collections::BTreeMap::from_iter(content.user_metadata());
+        let metadata = json!({ "content-type": content.content_type, "X-Riak-Meta": of_user });
         let data =
             input.typed.as_ref().map_or_else(|| binary::to_value(&content.value), datatype::Value::to_json);
         json!({ "metadata": metadata, "data": data })

@@ -2,6 +2,7 @@
 //! and the error names every invalid property. This module does not know where properties are stored.
 
 use super::{BucketProps, Datatype, SyncOnWrite};
+use crate::limits::TTL_SECONDS_MAX;
 use ringwork_core::routing::quorum::Count;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -246,6 +247,12 @@ fn put(props: &mut BucketProps, name: &str, value: &Value) -> Result<(), Wrong> 
             }
             _ => return Err(("not_valid", "true, false, realtime, fullsync or both is expected".to_owned())),
         },
+        // `directory::ttl` reads it.
+        "ttl" => {
+            number(value, 0, TTL_SECONDS_MAX).map_err(|(word, expected)| {
+                (word, format!("{expected}; it counts seconds, and 0 means no expiry"))
+            })?;
+        }
         "consistent" => {
             if truth(value)? {
                 return Err(("not_valid", "there are no strongly consistent buckets here".to_owned()));
@@ -274,6 +281,11 @@ impl Overrides {
     /// The number of replicas that is set now.
     pub(crate) fn n_val(&self) -> Option<usize> {
         self.replicas("n_val")
+    }
+
+    /// The time to live that is set, in seconds.
+    pub(crate) fn ttl(&self) -> Option<u64> {
+        self.get("ttl")?.as_u64()
     }
 
     /// The lowest number of replicas that was ever set, as far as it is remembered here; `None` if none was.
@@ -394,6 +406,10 @@ fn check_together(
         let word = datatype.word();
         if !after.allow_mult {
             problems.add("allow_mult", ("must_be_true", format!("must be true with datatype {word}")));
+        }
+        if asked.get("ttl").and_then(Value::as_u64) > Some(0) {
+            problems
+                .add("ttl", ("not_valid", format!("only plain values can expire, not the datatype {word}")));
         }
         if after.write_once {
             problems.add("write_once", ("not_valid", format!("must be false with datatype {word}")));

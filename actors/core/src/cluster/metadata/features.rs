@@ -58,6 +58,10 @@ pub(crate) mod later {
     pub const LATE_MESSAGES: &str = "late-messages";
     /// Search schemas that are too large for an entry of the metadata are stored compressed.
     pub const LARGE_SCHEMAS: &str = "large-schemas";
+    /// A search names the schema with which all nodes have to answer it.
+    pub const SEARCH_SCHEMAS: &str = "search-schemas";
+    /// Values of kv can have a time to live, and a list carries the time of its request.
+    pub const KV_EXPIRY: &str = "kv-expiry";
 }
 
 /// The features that the target of a link needs if its source has them.
@@ -75,7 +79,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 14 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 16 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -89,7 +93,7 @@ pub fn own() -> BTreeSet<String> {
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
         .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, later::DISK_HEALTH, later::LINK_CHECKS])
         .chain(&[later::CLUSTER_RECORD, later::TYPED_VALUES, later::STABLE_TIME, later::LATE_MESSAGES])
-        .chain(&[later::LARGE_SCHEMAS])
+        .chain(&[later::LARGE_SCHEMAS, later::SEARCH_SCHEMAS, later::KV_EXPIRY])
         .map(|name| (*name).to_owned())
         .collect()
 }
