@@ -49,6 +49,9 @@ if [ $# -eq 0 ]; then
   tests/drills/availability.py "$release/examples/notes"
   tests/drills/contention.py "$release/ringwork"
   tests/drills/search_changes.py "$release/ringwork" changes
+  tests/drills/search_changes.py "$release/ringwork" loading
+  tests/drills/search_changes.py "$release/ringwork" leave
+  tests/drills/expiry.py "$release/ringwork"
   tests/manual/event_source.py "$release/ringwork"
   (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
   tests/drills/method.py "$release/ledger"

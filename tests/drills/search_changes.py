@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Changes the buckets and the schema of a large search index while a client searches it.
 
-    tests/drills/search_changes.py target/release/ringwork changes|loading [--documents 1000000]
+    tests/drills/search_changes.py target/release/ringwork changes|loading|leave [--documents 1000000]
 
 changes: no search may be refused or incomplete. Attaching an empty bucket and adding a field may each take a hundredth
 of the CPU time of a rebuild.
 loading: `search add` of ten times the rows may take twelve times the CPU time.
+leave: one of four nodes leaves, and no search may be refused or incomplete.
 """
 
 import argparse
@@ -130,17 +131,44 @@ def drill_loading(node: Node, count: int) -> list[str]:
     return ["loading grows faster than the rows"] if many > 12 * few else []
 
 
+def drill_leave(nodes: list[Node], count: int) -> list[str]:
+    node = nodes[0]
+    node.must("PUT", "/search/index/objects", {})
+    attach(node, "first")
+    fill_bucket(node, count)
+    for each in nodes:
+        cost(each, lambda: None)
+    seconds: list[float] = []
+
+    def search() -> None:
+        begun = time.monotonic()
+        require(total(node, "objects", "*:*") == count, "a search lacks objects")
+        seconds.append(time.monotonic() - begun)
+
+    begun = time.monotonic()
+    with repeating([search], 0.1):
+        nodes[-1].run("cluster", "leave")
+        node.commit(1)
+        node.wait_settled(PATIENCE_SECONDS)
+        node.run("wait", "safe", "--timeout", "10m")
+    print(f"the leave took {time.monotonic() - begun:.0f} s, and the slowest of {len(seconds)} searches {max(seconds):.1f} s")
+    return []
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program")
-    parser.add_argument("drill", choices=["changes", "loading"])
+    parser.add_argument("drill", choices=["changes", "loading", "leave"])
     parser.add_argument("--documents", type=int, default=1_000_000)
     arguments = parser.parse_args()
 
     drill = drill_changes if arguments.drill == "changes" else drill_loading
-    with Testbed(arguments.program) as testbed:
-        [node] = start_cluster(testbed, 1, ["quorum.n_val=1", "cluster.ring_size=12", "kv.pb_enabled=false"])
-        missed = drill(node, arguments.documents)
+    with Testbed(arguments.program, patience=PATIENCE_SECONDS) as testbed:
+        if arguments.drill == "leave":
+            missed = drill_leave(start_cluster(testbed, 4, ["kv.pb_enabled=false"]), arguments.documents)
+        else:
+            [node] = start_cluster(testbed, 1, ["quorum.n_val=1", "cluster.ring_size=12", "kv.pb_enabled=false"])
+            missed = drill(node, arguments.documents)
     require(not missed, "; ".join(missed))
 
 

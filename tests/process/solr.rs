@@ -3,6 +3,7 @@
 
 mod definitions;
 mod files;
+mod random_changes;
 
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::{PATIENCE, wait_until, waited_for_within};

@@ -197,30 +197,39 @@ impl NodeIndex {
     /// then still be searched, but must not be changed any more.
     #[doc(hidden)]
     pub fn with_schema(&self, schema_text: &str) -> Option<Self> {
-        let schema = Schema::from_xml(schema_text).ok()?;
+        let mut next = self.read_with(&Schema::from_xml(schema_text).ok()?)?;
+        next.files.clone_from(&self.files);
+        schema_text.clone_into(&mut next.schema_text);
+
+        // The next commit stores the schema.
+        *next.writing() = Writing { is_dirty: true, ..std::mem::take(&mut *self.writing()) };
+        Some(next)
+    }
+
+    /// Like [`Self::with_schema`], but the result can only be searched, and this index goes on.
+    #[doc(hidden)]
+    pub fn read_with(&self, schema: &Schema) -> Option<Self> {
         let field_names = self.field_names().clone();
         let slots = self.slots();
 
         // A slot keeps its type, also if the documents that have used it are gone.
-        let is_alike = |name: &str| self.schema.indexes_alike(&schema, name);
+        let is_alike = |name: &str| self.schema.indexes_alike(schema, name);
         let may_be_marked = !field_names.all(|name| name != "_yz_id");
         let is_mark_alike = !may_be_marked || is_alike(layout::ERROR_MARK);
         if !is_mark_alike || !field_names.all(is_alike) || !slots.assigned().names().all(is_alike) {
             return None;
         }
 
-        // The next commit stores the schema.
-        let writing = Writing { is_dirty: true, ..std::mem::take(&mut *self.writing()) };
         Some(Self {
-            files: self.files.clone(),
-            schema,
-            schema_text: schema_text.to_owned(),
+            files: None,
+            schema: schema.clone(),
+            schema_text: String::new(),
             index: self.index.clone(),
             reader: self.reader.clone(),
             columns: self.columns.clone(),
             slots: Mutex::new(slots),
             field_names: Mutex::new(field_names),
-            writing: Mutex::new(writing),
+            writing: Mutex::default(),
             is_suspect: AtomicBool::new(self.is_suspect.load(Ordering::Relaxed)),
         })
     }
@@ -274,10 +283,26 @@ impl NodeIndex {
     /// Adds documents, in place of those that had this id. Usually there is one; an object with several values has one
     /// for each, and nested documents come together. `texts` are the documents as JSON.
     pub fn put(&self, id: &str, partition: Partition, texts: &[&str]) -> Result<(), IndexError> {
+        self.put_until(id, partition, texts, &[])
+    }
+
+    /// The same for documents that may expire. `ends_ms` is in the order of `texts`.
+    #[doc(hidden)]
+    pub fn put_until(
+        &self,
+        id: &str,
+        partition: Partition,
+        texts: &[&str],
+        ends_ms: &[Option<u64>],
+    ) -> Result<(), IndexError> {
         let mut documents: SmallVec<[TantivyDocument; 1]> = SmallVec::new();
         for (place, text) in texts.iter().enumerate() {
             let number = KnownIds::number_of(id).wrapping_add(place as i64);
-            documents.push(self.document(id, number, partition, text)?);
+            let mut document = self.document(id, number, partition, text)?;
+            if let Some(Some(end_ms)) = ends_ms.get(place) {
+                document.add_text(self.slots().fixed.id, id_ranges::id_of_end(*end_ms));
+            }
+            documents.push(document);
         }
         let term = Term::from_field_text(self.slots().fixed.id, id);
         let mut writing = self.writing();

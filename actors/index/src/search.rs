@@ -52,6 +52,16 @@ impl Reading {
         Self { hidden: (!hidden.is_empty()).then(|| hidden.clone()), ..self }
     }
 
+    /// The same without the documents that have expired, too.
+    #[doc(hidden)]
+    pub fn without_expired(self, now_ms: u64) -> Self {
+        let Some(expired) = id_ranges::expired(&self.searcher, self.slots.fixed.id, now_ms) else {
+            return self;
+        };
+        let hidden = self.hidden.iter().flat_map(|hidden| hidden.iter().cloned()).chain([expired]).collect();
+        Self { hidden: Some(hidden), ..self }
+    }
+
     pub(crate) fn compile(&self, query: &str) -> Result<Compiled, SearchFailure> {
         Run::new(self, &Search::default(), false, endless()).compiler.compile(query)
     }

@@ -66,6 +66,8 @@ pub(super) fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Ind
 pub(super) struct Listed {
     pub(super) index: Arc<Index>,
     schema: OnceLock<Result<Arc<Schema>, SchemaError>>,
+    /// The name of that schema between nodes.
+    pub(super) fingerprint: u64,
     /// The services that have items for it, each with the incarnation that a search must specify.
     pub(super) sources: Vec<(&'static str, u64)>,
 }
@@ -95,7 +97,16 @@ impl Catalog {
             let mut sources = super::sources::by_index(&metadata, n_val);
             let listed = |(name, index): (String, Index)| {
                 let sources = sources.remove(&name).unwrap_or_default();
-                (name, Arc::new(Listed { index: Arc::new(index), schema: OnceLock::new(), sources }))
+                let fingerprint = super::indexing::fingerprint(&index.schema_text);
+                (
+                    name,
+                    Arc::new(Listed {
+                        index: Arc::new(index),
+                        schema: OnceLock::new(),
+                        fingerprint,
+                        sources,
+                    }),
+                )
             };
             (metadata.clone(), indexes(&metadata, n_val).into_iter().map(listed).collect())
         });

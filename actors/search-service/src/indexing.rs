@@ -5,9 +5,12 @@
 mod attachments;
 mod attempt;
 mod follower;
+mod moves;
+mod schemas;
 mod spare_inodes;
 
 pub(super) use attachments::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations};
+pub(super) use schemas::schemas_at;
 
 use super::sources::{AddedDocuments, Messages, Objects, Source, Wanted, id_ranges};
 use attachments::{Attachments, View};
@@ -27,6 +30,7 @@ use ringwork_search::request::{
     Answer, DETAILED_SERVICE, Detailed, Details, Found, IndexStatus, Question, SERVICE, Search,
     SearchFailure, Statistics,
 };
+use schemas::ReplacedSchemas;
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
@@ -34,7 +38,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The number of searches in this process that needed a second attempt.
 pub(super) static SLOW: Counter = Counter::new();
@@ -45,9 +49,13 @@ const REFRESHES_MAX: usize = 1024;
 pub(super) type Version = (String, u64);
 
 pub(super) fn version(name: &str, schema: &str) -> Version {
+    (name.to_owned(), fingerprint(schema))
+}
+
+pub(super) fn fingerprint(schema: &str) -> u64 {
     let mut hasher = SipHasher13::new();
     hasher.write(schema.as_bytes());
-    (name.to_owned(), hasher.finish())
+    hasher.finish()
 }
 
 /// An open version of an index.
@@ -56,6 +64,7 @@ pub(super) struct OpenIndex {
     /// Whether it has the current schema. An older version serves searches until the current one has all documents.
     pub(super) is_current: bool,
     pub(super) index: Arc<NodeIndex>,
+    replaced: ReplacedSchemas,
     /// Where its files are; `None` in memory.
     directory: Option<PathBuf>,
     /// For each vnode, the id of the feed whose documents have all been read.
@@ -109,6 +118,7 @@ impl OpenIndex {
             incarnation: attachments.as_ref().map_or(wanted.incarnation, |it| it.incarnation),
             is_current: true,
             index: Arc::new(index),
+            replaced: ReplacedSchemas::default(),
             directory,
             read,
             // The index may have documents of any partition, because this node may have held other partitions before.
@@ -129,6 +139,11 @@ impl OpenIndex {
             (Some(own), Some(selection)) => own.selection.created == selection.created,
             _ => self.incarnation == wanted.incarnation,
         }
+    }
+
+    /// Whether it has documents that another version lacks.
+    fn is_ahead_of(&self, other: &Self) -> bool {
+        self.read.keys().any(|vnode| !other.read.contains_key(vnode)) || !self.ready.is_subset(&other.ready)
     }
 
     /// Attaches and detaches buckets. Returns whether any have changed.
@@ -181,6 +196,18 @@ fn versions_of(name: &str) -> RangeInclusive<Version> {
     (name.to_owned(), 0)..=(name.to_owned(), u64::MAX)
 }
 
+/// What a search gets of an index.
+struct Searched {
+    index: Reading,
+    /// The requested partitions that are ready.
+    ready: Vec<Partition>,
+    /// Whether the index can contain documents of other partitions.
+    has_others: bool,
+    has_buckets: bool,
+    /// Whether the search asks for the index as it was before its first bucket.
+    is_empty: bool,
+}
+
 /// The indexes of one source by their names.
 pub(crate) struct Indexes {
     /// `None`: in memory.
@@ -190,6 +217,8 @@ pub(crate) struct Indexes {
     epoch: AtomicU64,
     /// Whether they had all documents of this node at the end of the last round.
     are_built: AtomicBool,
+    /// Makes the follower look at the ring now.
+    wake: Notify,
 }
 
 impl Indexes {
@@ -199,6 +228,7 @@ impl Indexes {
             open: RwLock::default(),
             epoch: AtomicU64::new(0),
             are_built: AtomicBool::new(false),
+            wake: Notify::new(),
         }
     }
 
@@ -216,27 +246,39 @@ impl Indexes {
         self.epoch.load(Ordering::Acquire) >= epoch
     }
 
-    /// Returns a snapshot of the index for a search, the requested partitions that are ready, and the total number of
-    /// partitions in the index.
-    fn of(&self, search: &Search) -> Option<(Reading, Vec<Partition>, usize)> {
+    /// Whether an index has no version that has read this vnode.
+    fn has_to_read(&self, vnode: Partition) -> bool {
         let all = self.all();
-        let able = |open: &OpenIndex| -> Vec<Partition> {
-            search.partitions.iter().copied().filter(|of| open.ready.contains(of)).collect()
-        };
-        let (able, open, view) = all
-            .range(versions_of(&search.index))
-            .filter_map(|(_, open)| Some((able(open), open, open.view(search.incarnation)?)))
-            .max_by_key(|(able, open, _)| (able.len(), open.is_current))?;
-        // Take the snapshot under the lock, so that it contains all ready partitions.
-        Some((Reading::of(&open.index).without(&view.hidden), able, open.partitions.len()))
+        all.keys()
+            .any(|(name, _)| all.range(versions_of(name)).all(|(_, open)| !open.read.contains_key(&vnode)))
     }
 
-    /// Whether a search asks for the index as it was before its first bucket.
-    fn has_nothing_for(&self, search: &Search) -> bool {
+    /// Returns a snapshot of the index for a search.
+    fn of(&self, search: &Search) -> Option<Searched> {
         let all = self.all();
-        let mut views =
-            all.range(versions_of(&search.index)).filter_map(|(_, open)| open.view(search.incarnation));
-        views.any(|view| view.is_empty)
+        let ready = |open: &OpenIndex| -> Vec<Partition> {
+            search.partitions.iter().copied().filter(|of| open.ready.contains(of)).collect()
+        };
+
+        // Nodes of earlier releases name no schema.
+        let (open, view, index) =
+            schemas::named_version(&all, &search.index, search.incarnation).or_else(|| {
+                let versions = all.range(versions_of(&search.index));
+                let able = versions.filter_map(|(_, open)| Some((open, open.view(search.incarnation)?)));
+                let (open, view) =
+                    able.max_by_key(|(open, view)| (view.is_empty, ready(open).len(), open.is_current))?;
+                Some((open, view, open.index.clone()))
+            })?;
+
+        // Take the snapshot under the lock, so that it contains all ready partitions.
+        let ready = ready(open);
+        Some(Searched {
+            index: Reading::of(&index).without(&view.hidden),
+            has_others: ready.len() < open.partitions.len(),
+            ready,
+            has_buckets: open.attachments.is_some(),
+            is_empty: view.is_empty,
+        })
     }
 
     fn earlier(&self, asked: &AskEarlier, now: Moment) -> Option<EarlierIncarnations> {
@@ -248,32 +290,40 @@ impl Indexes {
         answers.max_by_key(|answer| answer.offers.len())
     }
 
-    fn find(&self, mut search: Search, details: &Details, attempt: &Attempt) -> Result<Found, SearchFailure> {
-        if self.has_nothing_for(&search) {
-            return Ok(Found::default());
-        }
-
+    fn find(
+        &self,
+        mut search: Search,
+        details: &Details,
+        attempt: &Attempt,
+        now_ms: u64,
+    ) -> Result<Found, SearchFailure> {
         let asked = search.partitions.clone();
-        let Some((index, able, all)) = self.of(&search).filter(|(_, able, _)| !able.is_empty()) else {
-            return Ok(Found { unready: asked, ..Found::default() });
+        let searched = match self.of(&search) {
+            Some(searched) if searched.is_empty => return Ok(Found::default()),
+            Some(searched) if !searched.ready.is_empty() => searched,
+            _ => return Ok(Found { unready: asked, ..Found::default() }),
         };
-        search.partitions = able;
+
+        // Only the objects of buckets expire. The index learns of it some seconds later.
+        let index =
+            if searched.has_buckets { searched.index.without_expired(now_ms) } else { searched.index };
+        search.partitions = searched.ready;
         let is_over = attempt.begin(search.within_ms);
-        let mut found = index.find_with(&search, details, search.partitions.len() < all, is_over)?;
+        let mut found = index.find_with(&search, details, searched.has_others, is_over)?;
         found.unready = asked.into_iter().filter(|of| !search.partitions.contains(of)).collect();
         Ok(found)
     }
 
     fn count(&self, mut search: Search, attempt: &Attempt) -> Result<Statistics, SearchFailure> {
-        if self.has_nothing_for(&search) {
+        let searched = self
+            .of(&search)
+            .ok_or_else(|| SearchFailure::Unavailable("this node does not have the index yet".to_owned()))?;
+        if searched.is_empty {
             return Ok(Statistics::default());
         }
 
-        let (index, able, all) = self
-            .of(&search)
-            .ok_or_else(|| SearchFailure::Unavailable("this node does not have the index yet".to_owned()))?;
-        search.partitions = able;
-        index.statistics(&search, search.partitions.len() < all, attempt.begin(search.within_ms))
+        search.partitions = searched.ready;
+        searched.index.statistics(&search, searched.has_others, attempt.begin(search.within_ms))
     }
 
     fn status(&self, source: &str) -> Vec<IndexStatus> {
@@ -316,11 +366,19 @@ impl Sources {
         self.indexes.get(search.source.as_str()).filter(|indexes| indexes.is_of(epoch)).ok_or_else(missing)
     }
 
-    fn answer(&self, question: Question, details: &Details, attempt: &Attempt, epoch: u64) -> Answer {
+    fn answer(
+        &self,
+        question: Question,
+        details: &Details,
+        attempt: &Attempt,
+        epoch: u64,
+        now_ms: u64,
+    ) -> Answer {
         let answered = match question {
             Question::Find(search) => {
-                let found =
-                    self.of(&search, epoch).and_then(|indexes| indexes.find(*search, details, attempt));
+                let found = self
+                    .of(&search, epoch)
+                    .and_then(|indexes| indexes.find(*search, details, attempt, now_ms));
                 found.map(|found| Answer::Found(Box::new(found)))
             }
             Question::Count(search) => {
@@ -373,7 +431,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
     ];
     core.spawner.on_own_thread(move || followers.into_iter().flatten().for_each(|start| start()));
     let (spawner, clock) = (core.spawner.clone(), core.clock.clone());
-    let (sources, ring) = (Arc::new(sources), core.ring.clone());
+    let sources = Arc::new(sources);
     let weak = Arc::downgrade(&sources);
     let sizes = move || weak.upgrade().map(|all| all.status()).unwrap_or_default();
 
@@ -387,6 +445,10 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
         }
     });
 
+    moves::start(&core, &sources);
+    schemas::start(&core, sources.clone());
+
+    let node = Arc::downgrade(&core);
     let handle = Arc::new(move |question: Question, details: Details, answer: NodeAnswer| {
         let reply = |answer: NodeAnswer, answered: &Answer| {
             if let Ok(bytes) = codec::encode(answered) {
@@ -400,12 +462,15 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
             });
             return;
         }
+        let Some(node) = node.upgrade() else { return };
+        let epoch = node.ring.load().completeness_epoch();
+        let now_ms = node.majority_ms();
+
         // If a pool is full, the answer is dropped, and another node is asked.
-        let epoch = ring.load().completeness_epoch();
         let (sources, background) = (sources.clone(), spawner.clone());
         let attempt = Attempt::first(clock.clone());
         let _ = spawner.on_pool(move || {
-            let answered = sources.answer(question.clone(), &details, &attempt, epoch);
+            let answered = sources.answer(question.clone(), &details, &attempt, epoch, now_ms);
             let has_time_left = match &question {
                 Question::Find(search) | Question::Count(search) => attempt.has_time_left(search.within_ms),
                 Question::Status | Question::Refresh => false,
@@ -415,7 +480,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
             }
             SLOW.increment();
             let _ = background.on_background(move || {
-                reply(answer, &sources.answer(question, &details, &attempt.second(), epoch));
+                reply(answer, &sources.answer(question, &details, &attempt.second(), epoch, now_ms));
             });
         });
     });

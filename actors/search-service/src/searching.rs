@@ -1,10 +1,13 @@
 //! Cluster-wide search. Queries the fewest nodes that together have all documents, and merges their results. If a node
 //! does not answer or is not ready, other nodes are queried for its partitions. While too few nodes have read a
-//! bucket that was attached to an index, the index is searched as it was before.
+//! bucket that was attached to an index, or have built it for a new schema, the index is searched as it was before.
+
+mod definitions;
 
 use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
-use super::indexing::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations};
+use super::indexing::{AskEarlier, EARLIER_SERVICE, EarlierIncarnations, schemas_at};
+use definitions::{Definition, Offers};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use ringwork_cluster::context::losses;
@@ -12,6 +15,7 @@ use ringwork_cluster::request::is_supported;
 use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_core::internal::features::SEARCH_SCHEMAS;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::wire::Wire;
 use ringwork_kv::Kv;
@@ -117,13 +121,14 @@ impl Searcher {
             search.highlight = for_earlier_releases(std::mem::take(&mut details))?;
         }
 
-        let (mut each, mut wanted) = self.parts(&search);
+        let mut definition = Definition::default();
+        let mut offers = Offers::default();
+        let (mut each, mut wanted) = self.parts(&search, Some(definition));
         let (mut found, mut passed_over) = (Found::default(), BTreeSet::new());
         let sort = search.order();
         let needs_scores =
             search.with_scores || search.results_max > 0 && sort.iter().any(|by| by.field.is_none());
         let (mut is_first, mut has_waited) = (true, false);
-        let mut tried = BTreeSet::new();
         loop {
             let (mut asked, mut uncovered) = self.plan(&each, &wanted, &passed_over);
             if asked.len() > 1 || !uncovered.is_empty() || !is_first {
@@ -138,7 +143,6 @@ impl Searcher {
                     each.iter_mut().for_each(|search| search.statistics.clone_from(&statistics));
                 }
             }
-            is_first = false;
             let left_ms = ends.saturating_sub(core.clock.moment()).as_millis() as u64;
             each.iter_mut().for_each(|search| search.within_ms = left_ms);
             let answers = asked.iter().map(|part| {
@@ -154,6 +158,7 @@ impl Searcher {
                 let left = match answer {
                     Some(Ok(Answer::Found(mut one))) => {
                         let left = std::mem::take(&mut one.unready);
+                        is_first &= left.len() == part.partitions.len();
                         found.join(*one, &sort, search.results_max);
                         left
                     }
@@ -192,20 +197,27 @@ impl Searcher {
             }
 
             let is_due = now >= begun + ATTACHED_WITHIN.min(Duration::from_millis(search.within_ms / 2));
-            let offered = self.earlier_incarnations(&search, &each, uncovered, &passed_over, is_due).await;
-            let earlier = offered.into_iter().find(|incarnation| tried.insert(*incarnation));
-            passed_over.clear();
-            if earlier.is_none() {
-                tokio::time::sleep(ASK_AGAIN).await;
-                tried.clear();
-                has_waited = true;
+            let failed =
+                passed_over.iter().filter(|(source, _, partition)| (*source, *partition) == uncovered);
+            let failed = Vec::from_iter(failed.map(|(_, node, _)| *node));
+            offers.schemas.extend(self.other_schemas(&search, definition, &failed).await);
+            if each[uncovered.0].source == Kv::SERVICE {
+                offers.buckets.extend(self.earlier_incarnations(&search, &failed, is_due).await);
             }
 
-            // The buckets may also have changed since the search began. Results for other buckets are discarded.
-            let (mut next, all) = self.parts(&search);
-            for next in next.iter_mut().filter(|next| next.source == each[uncovered.0].source) {
-                next.incarnation = earlier.unwrap_or(next.incarnation);
-            }
+            passed_over.clear();
+            definition = match offers.after(definition) {
+                Some(offered) => offered,
+                None => {
+                    tokio::time::sleep(ASK_AGAIN).await;
+                    offers = Offers::default();
+                    has_waited = true;
+                    Definition::default()
+                }
+            };
+
+            // The definition may also have changed since the search began. Results for another one are discarded.
+            let (next, all) = self.parts(&search, Some(definition));
             let incarnations = |each: &[Search]| Vec::from_iter(each.iter().map(|search| search.incarnation));
             if !next.is_empty() && incarnations(&next) != incarnations(&each) {
                 (each, wanted, found, is_first) = (next, all, Found::default(), true);
@@ -213,21 +225,25 @@ impl Searcher {
         }
     }
 
-    /// The incarnations with fewer buckets that the nodes of a part offer, because they are still reading the others.
-    /// Unless the search `is_due`, they are left out while the buckets are new.
-    async fn earlier_incarnations(
-        &self,
-        search: &Search,
-        each: &[Search],
-        (source, partition): Part,
-        passed_over: &PassedOver,
-        is_due: bool,
-    ) -> Vec<u64> {
+    /// The schemas that these nodes have in place of the one that was asked for.
+    async fn other_schemas(&self, search: &Search, asked: Definition, nodes: &[NodeId]) -> Vec<u64> {
+        let Some(listed) = self.listed(&search.index).ok().filter(|_| !is_lacked(&self.core, SEARCH_SCHEMAS))
+        else {
+            return Vec::new();
+        };
+
+        let mut answers = schemas_at(&self.core, nodes.iter().copied(), &search.index).await;
+        answers.retain(|schemas| !schemas.contains(&asked.schema.unwrap_or(listed.fingerprint)));
+        answers.into_iter().flatten().filter(|schema| *schema != listed.fingerprint).collect()
+    }
+
+    /// The incarnations with fewer buckets that these nodes offer, because they are still reading the others. Unless
+    /// the search `is_due`, they are left out while the buckets are new.
+    async fn earlier_incarnations(&self, search: &Search, nodes: &[NodeId], is_due: bool) -> Vec<u64> {
         let Some(listed) = self.listed(&search.index).ok().filter(|_| !self.needs_all_buckets) else {
             return Vec::new();
         };
-        let is_of_buckets = |name: &str| name == each[source].source && name == Kv::SERVICE;
-        let Some((name, incarnation)) = listed.sources.iter().find(|(name, _)| is_of_buckets(name)) else {
+        let Some((name, incarnation)) = listed.sources.iter().find(|(name, _)| *name == Kv::SERVICE) else {
             return Vec::new();
         };
 
@@ -237,8 +253,7 @@ impl Searcher {
             created: listed.index.entry.incarnation,
             incarnation: *incarnation,
         };
-        let nodes = passed_over.iter().filter(|(of, _, failed)| (*of, *failed) == (source, partition));
-        let answers = nodes.map(|(_, node, _)| {
+        let answers = nodes.iter().map(|node| {
             self.core.ask_node::<_, EarlierIncarnations>(*node, EARLIER_SERVICE, &asked, EARLIER_WITHIN)
         });
 
@@ -259,15 +274,23 @@ impl Searcher {
         source == SERVICE || view.state().reports().values().any(|report| report.services.contains(source))
     }
 
-    /// The search for each source of its index, or for the one that it names, and all parts to search.
-    fn parts(&self, search: &Search) -> (Vec<Search>, Vec<Part>) {
+    /// The search for each source of its index, or for the one that it names, and all parts to search. Without a
+    /// `definition`, each node uses the best version that it has of the present buckets.
+    fn parts(&self, search: &Search, definition: Option<Definition>) -> (Vec<Search>, Vec<Part>) {
         let core = self.core();
-        let sources = self.listed(&search.index).map(|listed| listed.sources.clone()).unwrap_or_default();
-        let each: Vec<Search> = sources
-            .into_iter()
+        let Ok(listed) = self.listed(&search.index) else { return Default::default() };
+        let named = definition.filter(|_| !is_lacked(core, SEARCH_SCHEMAS));
+        let schema = named.map_or(0, |named| named.schema.unwrap_or(listed.fingerprint));
+
+        let of_source = |(source, present): &(&str, u64)| {
+            let earlier = definition.and_then(|it| it.buckets).filter(|_| *source == Kv::SERVICE);
+            let incarnation = earlier.unwrap_or(*present) ^ schema;
+            Search { source: (*source).to_owned(), incarnation, ..search.clone() }
+        };
+        let each: Vec<Search> = (listed.sources.iter())
             .filter(|(source, _)| search.source.is_empty() || search.source == *source)
             .filter(|(source, _)| self.is_run(source))
-            .map(|(source, incarnation)| Search { source: source.to_owned(), incarnation, ..search.clone() })
+            .map(of_source)
             .collect();
         let partitions: Vec<Partition> = core.ring.load().size().partitions().collect();
         let wanted = (0..each.len())
@@ -279,7 +302,7 @@ impl Searcher {
     /// How often the words of a query occur in the cluster.
     pub(super) async fn frequencies(&self, search: Search) -> Statistics {
         let ends = self.core().clock.moment() + Duration::from_millis(search.within_ms);
-        let (each, wanted) = self.parts(&search);
+        let (each, wanted) = self.parts(&search, None);
         self.count(&each, &wanted, &mut PassedOver::new(), ends).await.unwrap_or_default()
     }
 
@@ -314,7 +337,7 @@ impl Searcher {
     }
 
     /// Collects the cluster-wide term frequencies of a search, so that all nodes give a document the same score.
-    /// Adds the parts of silent nodes to `passed_over`.
+    /// Adds the parts of nodes that are silent, or lack the index, to `passed_over`.
     async fn count(
         &self,
         each: &[Search],
@@ -329,20 +352,26 @@ impl Searcher {
         }
 
         // Each further round passes over more, until no node can be replaced.
-        let answers = loop {
-            let (asked, _) = self.plan(each, wanted, passed_over);
+        let (answers, uncovered) = loop {
+            let (asked, uncovered) = self.plan(each, wanted, passed_over);
             let answers = asked.iter().map(|part| {
                 let answer = self.ask(part.node, Question::Count(part.of(each)), ends);
                 self.unless_silent(answer, part, each, passed_over)
             });
             let answers = join_all(answers).await;
-            match asked.iter().zip(&answers).find(|(_, answer)| answer.is_none()) {
-                Some((silent, _)) => passed_over.extend(silent.passed_over()),
-                None => break answers,
+
+            let known_before = passed_over.len();
+            for (part, answer) in asked.iter().zip(&answers) {
+                if matches!(answer, None | Some(Ok(Answer::Failed(SearchFailure::Unavailable(_))))) {
+                    passed_over.extend(part.passed_over());
+                }
+            }
+            if passed_over.len() == known_before {
+                break (answers, uncovered);
             }
         };
 
-        let (mut all, mut have_all_answered) = (Statistics::default(), true);
+        let (mut all, mut have_all_answered) = (Statistics::default(), uncovered.is_empty());
         for answer in answers.into_iter().flatten() {
             match answer {
                 Ok(Answer::Counted(counted)) => all.add(*counted),
@@ -404,10 +433,7 @@ impl Searcher {
 
     /// The number of nodes that have partitions and are down. [`Self::refresh`] does not ask them.
     pub(super) fn nodes_down(&self) -> usize {
-        let view = self.core.ring.load();
-        let holders =
-            view.size().partitions().filter_map(|partition| Some(view.ownership(partition)?.holder));
-        holders.collect::<BTreeSet<_>>().difference(&nodes(self.core())).count()
+        nodes_down(self.core())
     }
 
     /// The indexing progress of each node.
@@ -492,6 +518,21 @@ pub(super) fn nodes(core: &NodeCore) -> BTreeSet<NodeId> {
     let view = core.ring.load();
     let holders = view.listing_holders(SERVICE);
     view.size().partitions().filter_map(|partition| holders.node(partition)).collect()
+}
+
+/// See [`Searcher::nodes_down`].
+pub(super) fn nodes_down(core: &NodeCore) -> usize {
+    let view = core.ring.load();
+    let holders = view.size().partitions().filter_map(|partition| Some(view.ownership(partition)?.holder));
+    holders.collect::<BTreeSet<_>>().difference(&nodes(core)).count()
+}
+
+/// Whether a member runs a release without a feature. One that has only just joined has not said what it has.
+pub(super) fn is_lacked(core: &NodeCore, feature: &str) -> bool {
+    !core.metadata.is_active(feature) && {
+        let members = Vec::from_iter(core.ring.load().state().members().map(|(member, _)| member));
+        core.metadata.current().is_known_to_lack(feature, &members)
+    }
 }
 
 /// See [`Searcher::refresh`].

@@ -51,6 +51,8 @@ pub(super) struct Entry {
     pub(super) routing_key: Vec<u8>,
     /// Its documents, as JSON.
     pub(super) texts: Vec<String>,
+    /// When each of them expires. It can be empty if none does.
+    pub(super) ends_ms: Vec<Option<u64>>,
     /// A query for other documents that the item deletes.
     pub(super) deletes: Option<String>,
 }

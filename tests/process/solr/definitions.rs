@@ -3,13 +3,14 @@
 use super::{select, update, with_shop};
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::node::RunningNode;
-use ringwork_test_support::wait::{wait_until, waited_for};
+use ringwork_test_support::steps::{MOVED_WITHIN, commit, done};
+use ringwork_test_support::wait::{wait_until, waited_for_within};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-fn attach(node: &RunningNode, bucket: &str, is_attached: bool) {
+pub(super) fn attach(node: &RunningNode, bucket: &str, is_attached: bool) {
     let index = if is_attached { "shop" } else { "_dont_index_" };
     let body = json!({ "props": { "search_index": index } }).to_string();
     assert_eq!(node.ask("PUT", &format!("/buckets/{bucket}/props"), &body).status, 204);
@@ -86,109 +87,45 @@ fn siblings_are_found_as_long_as_reads_show_them() {
     });
 }
 
-/// What the index should have.
-#[derive(Clone, Default, Debug)]
-struct Model {
-    objects: [u64; 3],
-    is_attached: [bool; 3],
-    documents: u64,
-    /// Whether `colour` is a string, and not text.
-    is_exact: bool,
-}
+#[test]
+fn a_leave_waits_for_the_indexes_of_the_other_copies() {
+    let cluster = Cluster::start(4, &["cluster.ring_size=12"]);
+    let node = cluster.node(0);
+    assert_eq!(node.ask("PUT", "/search/index/shop", "{}").status, 204);
+    attach(node, "b", true);
+    fill(node, "b", 0..6000);
+    wait_until("all are found", || total(node, "*:*") == 6000);
 
-impl Model {
-    /// How many are found in each bucket, and of the added documents.
-    fn expected(&self) -> Value {
-        let objects =
-            self.objects.iter().zip(self.is_attached).map(|(count, is_in)| count * u64::from(is_in));
-        objects.chain([self.documents]).collect()
-    }
-
-    fn words_found(&self) -> u64 {
-        let all = self.expected().as_array().unwrap().iter().filter_map(Value::as_u64).sum();
-        if self.is_exact { 0 } else { all }
-    }
-}
-
-fn found(node: &RunningNode) -> Option<Value> {
-    let queries = ["_yz_rb:b0", "_yz_rb:b1", "_yz_rb:b2", "id:*"];
-    let form = String::from_iter(queries.map(|query| format!("&facet.query={query}")));
-    let counts = select(node, &format!("q=*:*&rows=0&facet=true{form}&pick=/facet_counts/facet_queries"));
-    queries.iter().map(|query| counts.get(query).cloned()).collect()
+    done(&cluster, 3, "leave", "");
+    commit(&cluster, 0);
+    let mut has_waited = false;
+    let left = waited_for_within(MOVED_WITHIN, || {
+        assert_eq!(total(node, "*:*"), 6000);
+        let waits = |at| cluster.ask(at, "GET", "/admin/handoff", "").body.contains("index their copies");
+        has_waited |= (0..3).any(waits);
+        node.ask("GET", "/admin/ring", "").json()["settled"] == true
+    });
+    assert!(left.is_ok() && has_waited);
 }
 
 #[test]
-fn searches_follow_random_changes_of_buckets_and_fields_across_crashes() {
-    let mut seed: u64 =
-        std::env::var("PROPTEST_RNG_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-    println!("REPRODUCE: PROPTEST_RNG_SEED={seed}");
-    let mut draw = |bound: usize| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (seed >> 33) as usize % bound
-    };
-
-    // With two copies on three nodes, no node can answer alone.
-    let mut cluster = Cluster::start(3, &["cluster.ring_size=12", "quorum.n_val=2"]);
-    assert_eq!(cluster.ask(0, "PUT", "/search/index/shop", "{}").status, 204);
-    let change_schema = |node: &RunningNode, command: &str, name: &str, kind: &str| {
-        let body = json!({ command: { "name": name, "type": kind } }).to_string();
-        assert_eq!(node.ask("POST", "/solr/shop/schema", &body).status, 200);
-    };
-    change_schema(cluster.node(0), "add-field", "colour", "string");
-    let mut model = Model { is_exact: true, ..Model::default() };
-
-    for step in 0..24 {
-        let (node, bucket) = (cluster.node(draw(3)), draw(3));
-        let more = model.objects[bucket] + 200;
-        fill(node, &format!("b{bucket}"), model.objects[bucket]..more);
-        model.objects[bucket] = more;
-        assert_eq!(update(node, "[]"), 200);
-        wait_until("the objects are found", || {
-            (0..3).all(|at| found(cluster.node(at)) == Some(model.expected()))
-        });
-
-        let before = model.clone();
-        match draw(4) {
-            0 => {
-                model.is_exact = !model.is_exact;
-                change_schema(
-                    node,
-                    "replace-field",
-                    "colour",
-                    if model.is_exact { "string" } else { "text" },
-                );
-            }
-            1 => {
-                change_schema(node, "add-field", &format!("field{step}"), "long");
-                let document =
-                    json!([{ "id": step.to_string(), "colour": "Dark Red", format!("field{step}"): 1 }]);
-                assert_eq!(update(node, document), 200);
-                model.documents += 1;
-            }
-            _ => {
-                let bucket = draw(3);
-                model.is_attached[bucket] = !model.is_attached[bucket];
-                attach(node, &format!("b{bucket}"), model.is_attached[bucket]);
-            }
-        }
-        if draw(4) == 0 {
-            let crashed = draw(3);
-            cluster.kill(crashed);
-            cluster.start_again(crashed);
-        }
-
-        let has_followed = |node: &RunningNode| {
-            let Some(found) = found(node) else { return false };
-            assert!(
-                found == before.expected() || found == model.expected(),
-                "{found}: {before:?} to {model:?}"
-            );
-            found == model.expected() && total(node, "colour:red") == model.words_found()
+fn many_commands_for_a_large_schema_are_edited_beside_other_changes() {
+    with_shop(|node| {
+        let add = |names: Vec<String>| {
+            let fields = Vec::from_iter(names.iter().map(|name| json!({ "name": name, "type": "long" })));
+            node.ask("POST", "/solr/shop/schema", &json!({ "add-field": fields }).to_string()).status
         };
-        let waited = waited_for(|| (0..3).all(|at| has_followed(cluster.node(at))));
-        assert!(waited.is_ok(), "step {step}: {:?} instead of {model:?}", found(cluster.node(0)));
-        cluster.wait_settled();
-    }
+        let many = |prefix: &str| Vec::from_iter((0..200).map(|number| format!("{prefix}{number}")));
+
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| add(many("other")));
+            assert_eq!([add(many("one")), other.join().unwrap()], [200, 200]);
+        });
+        for name in ["one199", "other199"] {
+            assert_eq!(node.ask("GET", &format!("/solr/shop/schema/fields/{name}"), "").status, 200);
+        }
+        assert_eq!(add(many("one")), 400);
+    });
 }
 
 #[test]

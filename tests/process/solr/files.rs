@@ -90,6 +90,9 @@ fn a_spreadsheet_is_read_as_it_is_meant_or_the_refusal_names_the_option() {
         add(unclear, &options).unwrap();
         assert_eq!(stored("8"), json!({ "price": 1.25, "at_dt": "2026-04-03T00:00:00Z" }));
 
+        let refusal = add(&format!("{}id;price\n9;1\n", "A note\n".repeat(25)), &[]).unwrap_err();
+        assert!(refusal.contains("--skip-lines 25"), "{refusal}");
+
         let rows = String::from_iter((100..1200).map(|id| format!("{id};7\n")));
         let refusal = add(&format!("id;price\n10;1.234\n{rows}11;12,5\n"), &[]).unwrap_err();
         assert!(refusal.contains("--decimal-separator"), "{refusal}");

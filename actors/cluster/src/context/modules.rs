@@ -23,7 +23,7 @@ use ringwork_platform::locks::locked;
 use ringwork_platform::post::Later;
 use serde::{Deserialize, Serialize};
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
@@ -38,6 +38,7 @@ pub type RunEffect = Box<dyn Fn(&[u8], Delivery) -> Later<Attempted> + Send + Sy
 pub type AnswerFailure = Box<dyn Fn(&[u8], &Action, String) -> Result<Action, String> + Send + Sync>;
 
 /// See [`Modules::report_backlog`].
+type MoveCheck = Box<dyn Fn(&BTreeSet<Partition>) -> BTreeSet<Partition> + Send + Sync>;
 type BacklogCheck = Box<dyn Fn() -> Option<String> + Send>;
 
 /// An effect without its type.
@@ -137,6 +138,7 @@ pub struct Modules {
     pub(crate) actors: ActorHealth,
     pub(crate) full_disks: FullDisks,
     backlog_checks: Mutex<Vec<BacklogCheck>>,
+    move_check: OnceLock<MoveCheck>,
     /// They hold the node, so the stop removes them.
     pub entity_hooks: ArcSwapOption<EntityHooks>,
 }
@@ -145,6 +147,21 @@ impl Modules {
     /// Lets a module say what it has to build before this node can stand in for another, such as a search index.
     pub fn report_backlog(&self, check: impl Fn() -> Option<String> + Send + 'static) {
         locked(&self.backlog_checks).push(Box::new(check));
+    }
+
+    /// Lets the search indexes delay transfers of ownership. `check` gets the partitions that could leave this node
+    /// now, and returns those that must wait. It has to limit that wait, and to tell the handoff manager when it ends.
+    #[doc(hidden)]
+    pub fn delay_moves(
+        &self,
+        check: impl Fn(&BTreeSet<Partition>) -> BTreeSet<Partition> + Send + Sync + 'static,
+    ) {
+        let is_first = self.move_check.set(Box::new(check)).is_ok();
+        debug_assert!(is_first, "only one module can delay moves");
+    }
+
+    pub(crate) fn delayed_moves(&self, moving: &BTreeSet<Partition>) -> BTreeSet<Partition> {
+        self.move_check.get().map(|check| check(moving)).unwrap_or_default()
     }
 
     /// Stops the actors of all actor modules, and stores their last changes. The node must still take requests.

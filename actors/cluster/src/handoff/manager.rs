@@ -255,7 +255,7 @@ impl HandoffManager {
             state: &state,
             up: &up,
             hints: &hints,
-            filled: &(&filled - &later),
+            filled: &filled.iter().filter(|partition| !later.contains_key(partition)).copied().collect(),
             outbound: &outbound,
             repairs: &repairs,
             running: &running,
@@ -296,17 +296,29 @@ impl HandoffManager {
         up
     }
 
-    /// Those of these partitions that wait for the move of a neighbour.
-    fn moving_later(&self, view: &RingView, moving: &BTreeSet<Partition>) -> BTreeSet<Partition> {
+    /// Those of these partitions that wait for a neighbour, each with the reason.
+    fn moving_later(
+        &self,
+        view: &RingView,
+        moving: &BTreeSet<Partition>,
+    ) -> BTreeMap<Partition, &'static str> {
+        let node = &self.context.node;
         // A full node gives first. Its receiver may be waiting to hand it the neighbour, for which it has no room.
-        if moving.is_empty() || self.context.node.lacks_room() {
-            return BTreeSet::new();
+        if moving.is_empty() || node.lacks_room() {
+            return BTreeMap::new();
         }
 
         let (state, is_down) = (view.state(), |member| view.availability(member) == Availability::Down);
-        moving
-            & &MoveOrder::of(state, state.target().owners(), self.context.node.copies_written(), is_down)
-                .waiting
+        let waiting =
+            moving & &MoveOrder::of(state, state.target().owners(), node.copies_written(), is_down).waiting;
+        let delayed = node.modules.delayed_moves(&(moving - &waiting));
+
+        let waiting =
+            waiting.into_iter().map(|partition| (partition, "the receiver hands over a neighbour first"));
+        let delayed = delayed
+            .into_iter()
+            .map(|partition| (partition, "other nodes index their copies for search first"));
+        waiting.chain(delayed).collect()
     }
 
     /// The repairs that other members have asked for and that can be sent now.
@@ -377,7 +389,7 @@ impl HandoffManager {
         &self,
         hints: &BTreeSet<Partition>,
         filled: &BTreeSet<Partition>,
-        later: &BTreeSet<Partition>,
+        later: &BTreeMap<Partition, &str>,
         state: &ClusterState,
         starting: &[Start],
     ) {
@@ -400,7 +412,7 @@ impl HandoffManager {
                 Availability::Down => "the receiver is down",
                 Availability::Suspect => "the receiver is late",
                 Availability::Up if node.handoff.paused() => "transfers are paused",
-                Availability::Up if later.contains(&partition) => "the receiver hands over a neighbour first",
+                Availability::Up if later.contains_key(&partition) => later[&partition],
                 Availability::Up => self
                     .setbacks
                     .get(&(partition, peer))

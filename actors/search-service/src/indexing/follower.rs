@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use versions::Definitions;
+use versions::{Definitions, Succession};
 
 /// Log filters name the program, not this crate.
 const LOG_TARGET: &str = "ringwork::services::search::indexing::follower";
@@ -82,6 +82,8 @@ pub(super) struct Follower<S: Source> {
     caught_up: BTreeSet<Partition>,
     /// The indexes that have failed, and when.
     broken: BTreeMap<Version, Moment>,
+    /// The current versions whose predecessors are kept for searches.
+    successions: BTreeMap<Version, Succession>,
     /// The start time of the last round.
     begun: Moment,
     /// How often an operator had asked for a compaction at the last commit.
@@ -124,6 +126,7 @@ impl<S: Source> Follower<S> {
             reading,
             caught_up,
             broken,
+            successions: BTreeMap::new(),
             begun,
             compactions: 0,
             scrub_passes: 1,
@@ -161,6 +164,7 @@ impl<S: Source> Follower<S> {
                 }
                 Some(refresh) = self.refreshes.recv() => self.waiting.push(refresh),
                 _ = metadata.changed() => {}
+                () = self.indexes.wake.notified() => {}
                 () = tokio::time::sleep(rest) => {}
             }
             while let Ok(refresh) = self.refreshes.try_recv() {
@@ -520,7 +524,7 @@ impl<S: Source> Follower<S> {
                 open.partitions.difference(&fed).try_for_each(|lost| open.index.remove_partition(*lost));
             open.partitions.extend(&fed);
             // A vnode that is only unavailable returns with the same feed, and must then be read again.
-            open.read.retain(|partition, _| self.feeds.contains_key(partition));
+            open.read.retain(|partition, id| self.feeds.get(partition).is_some_and(|feed| feed.id == *id));
             Some((version.clone(), removed.err()?))
         };
         let failed: Vec<_> = self.indexes.change(|all| all.iter_mut().filter_map(withdraw).collect());
@@ -565,7 +569,11 @@ fn take(index: &Arc<NodeIndex>, entry: &Entry, partition: Partition) -> Result<(
         return index.remove_matching(query);
     }
     let texts: Vec<&str> = entry.texts.iter().map(String::as_str).collect();
-    if texts.is_empty() { index.remove(&entry.id) } else { index.put(&entry.id, partition, &texts) }
+    if texts.is_empty() {
+        index.remove(&entry.id)
+    } else {
+        index.put_until(&entry.id, partition, &texts, &entry.ends_ms)
+    }
 }
 
 /// The partition that an item belongs to.

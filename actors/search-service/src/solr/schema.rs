@@ -3,12 +3,14 @@
 
 use super::output::{Entries, Output, entries};
 use super::request::SolrRequest;
-use super::{FORM_BYTES_MAX, bad, update};
+use super::{FORM_BYTES_MAX, bad, directory_problem, update};
 use crate::admin::{SchemaRoom, changed, check_chat, managed_name};
 use crate::schema_text::{compacted, element};
 use actix_web::HttpRequest;
 use actix_web::http::Method;
 use actix_web::web::Payload;
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::{Problem, input};
 use ringwork_search::directory::{self, DirectoryError};
 use ringwork_search::document::block::Nested;
@@ -20,6 +22,9 @@ use ringwork_search::value::{self, shown, text_of};
 use roxmltree::{Document, Node};
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::oneshot;
 
 /// Each list of a schema: its route, its name in answers, its element, and its name in commands.
 const LISTS: [(&str, &str, &str, &str); 4] = [
@@ -30,8 +35,11 @@ const LISTS: [(&str, &str, &str, &str); 4] = [
 ];
 /// The most commands of a request, and the most new fields of an update.
 const COMMANDS_MAX: usize = 1000;
-/// Each command parses the whole schema, while other changes of the metadata wait.
+/// Each command parses the whole schema.
 const PARSED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// More than this is parsed on the background pool. Otherwise the node's gossip would wait for it.
+const PARSED_IN_PLACE_BYTES_MAX: usize = 1024 * 1024;
+const EDIT_ATTEMPTS_MAX: usize = 5;
 /// No double needs more digits. A number that has more would be rounded.
 const DOUBLE_DIGITS_MAX: usize = 17;
 
@@ -57,13 +65,60 @@ pub(super) async fn answer(
 
     let commands_max = COMMANDS_MAX.min(PARSED_BYTES_MAX / asking.index.schema_text.len().max(1));
     let count = commands.iter().map(|(_, json)| json.get("dest").map_or(1, |dest| values_of(dest).len()));
-    if count.sum::<usize>() > commands_max {
+    let count: usize = count.sum();
+    if count > commands_max {
         return Err(bad(format!("this schema gets at most {commands_max} changes at a time")));
     }
-    let edit = move |text: &str, _| {
+
+    let edit = move |text: &str| {
         commands.iter().try_fold(text.to_owned(), |text, (command, json)| edited(&text, command, json))
     };
-    change(asking, edit).await.map(|()| Entries::new())
+    if count * asking.index.schema_text.len() <= PARSED_IN_PLACE_BYTES_MAX {
+        change(asking, move |text, _| edit(text)).await?;
+    } else {
+        change_in_background(asking, edit).await?;
+    }
+    Ok(Entries::new())
+}
+
+/// Like [`change`], for an edit that takes long. It is repeated if another request changes the schema meanwhile.
+async fn change_in_background(
+    asking: &SolrRequest<'_>,
+    edit: impl Fn(&str) -> Result<String, String> + Send + Sync + 'static,
+) -> Result<(), Problem> {
+    let core = asking.node.core();
+    let edit = Arc::new(edit);
+
+    for _ in 0..EDIT_ATTEMPTS_MAX {
+        let before =
+            text_of_index(&core.metadata.current(), asking.name).map_err(|it| directory_problem(&it))?;
+        let (sender, receiver) = oneshot::channel();
+        let edit = edit.clone();
+        // If the pool is full, the sender is dropped.
+        let _ = core.spawner.on_background(move || drop(sender.send((edit(&before), before))));
+        let Ok(Ok((after, before))) = tokio::time::timeout(asking.within, receiver).await else {
+            return Err(Problem::refused(&Refusal::Overloaded));
+        };
+
+        let after = after.map_err(|why| directory_problem(&SchemaError(why).into()))?;
+        let is_outdated = Arc::new(AtomicBool::new(false));
+        let notice = is_outdated.clone();
+        let unless_outdated = move |text: &str, _| {
+            notice.store(text != before, Ordering::Relaxed);
+            if text == before { Ok(after) } else { Err(String::new()) }
+        };
+
+        let changed = change(asking, unless_outdated).await;
+        if !is_outdated.load(Ordering::Relaxed) {
+            return changed;
+        }
+    }
+    Err(Problem::refused(&Refusal::Overloaded))
+}
+
+fn text_of_index(metadata: &Metadata, index: &str) -> Result<String, DirectoryError> {
+    let text = directory::schema_text(metadata, &directory::index(metadata, index)?.schema)?;
+    Ok(text.trim_start_matches('\u{feff}').trim_start().to_owned())
 }
 
 fn show(asking: &SolrRequest<'_>, action: &str) -> Result<Entries, Problem> {
@@ -127,8 +182,7 @@ async fn change(
     let room = SchemaRoom::of(asking.node).await;
     changed(asking.node, move |metadata, at| {
         let schema = directory::index(metadata, &name)?.schema;
-        let text = directory::schema_text(metadata, &schema)?;
-        let text = edit(text.trim_start_matches('\u{feff}').trim_start(), room).map_err(SchemaError)?;
+        let text = edit(&text_of_index(metadata, &name)?, room).map_err(SchemaError)?;
 
         let is_used = |schema: &str| {
             directory::indexes(metadata).iter().any(|(index, of)| *index != name && of.schema == schema)

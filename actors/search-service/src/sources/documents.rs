@@ -35,6 +35,7 @@ impl Source for AddedDocuments {
         let (index, incarnation, id) = std::str::from_utf8(key).ok().and_then(parts)?;
         let stored = item.and_then(|record| record.at(now_ms));
         Some(Entry {
+            ends_ms: Vec::new(),
             index: index.to_owned(),
             incarnation: Some(incarnation),
             id: id.to_owned(),

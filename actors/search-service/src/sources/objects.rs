@@ -105,7 +105,8 @@ impl Source for Objects {
             Value::Object(fields).to_string()
         };
         let texts = contents.iter().map(document).collect();
-        Some(Entry { index, id: text_id(key), routing_key: key.to_vec(), texts, ..Entry::default() })
+        let ends_ms = contents.iter().map(|(_, content)| content.expires_at_ms()).collect();
+        Some(Entry { index, id: text_id(key), routing_key: key.to_vec(), texts, ends_ms, ..Entry::default() })
     }
 }
 

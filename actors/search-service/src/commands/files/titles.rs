@@ -69,6 +69,15 @@ fn title_lines(lines: &[&[u8]], separator_in: impl Fn(&[u8]) -> u8) -> Result<us
         likely = likely.or(is_table_from(at).then_some(number));
     }
 
+    // A title that is too long to be certain of.
+    let has_names = |line: &[u8]| has_id(&filled_cells(line, separator_in(line)));
+    let likely = likely.or_else(|| {
+        let at = lines
+            .iter()
+            .position(|(_, line)| filled_cells(line, separator_in(line)).len() > 1 && has_names(line))?;
+        (at >= TITLE_LINES_MAX && filled_cells(first, separator_in(first)).len() <= 1).then(|| &lines[at].0)
+    });
+
     likely.map_or(Ok(0), |number| {
         Err(format!(
             "the first line has one value and later ones have more, so it seems to be a title; say how many lines come \

@@ -1,13 +1,17 @@
 //! Which versions of the indexes are open. A new schema that concerns no field of the documents takes over the files of
 //! the old one. Any other gets a directory of its own, and the old version is kept, also across a restart, until the
-//! current one can answer for all its documents.
+//! current one can answer for all its documents, here and on the other nodes.
 
 use super::Follower;
+use crate::indexing::schemas::{self, ReplacedSchemas};
 use crate::indexing::{OpenIndex, Version, version, versions_of};
+use crate::searching::is_lacked;
 use crate::sources::{Source, Wanted};
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::internal::features::SEARCH_SCHEMAS;
 use ringwork_index::NodeIndex;
 use ringwork_index::node_index::IndexError;
+use ringwork_platform::time::Moment;
 use ringwork_search::directory;
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,9 +19,14 @@ use std::hash::Hasher;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// The pause before an index that has failed is built again.
 const BROKEN_FOR: Duration = Duration::from_secs(10);
+/// The pause between two questions whether the other nodes have a new version.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// Each version is kept up to date, and takes the room of a whole index. This bounds those kept for other nodes.
+const OLD_VERSIONS_MAX: usize = 2;
 /// The digits of a directory's name that stand for the name of the index.
 const NAME_DIGITS: usize = 16;
 
@@ -41,6 +50,13 @@ impl Definitions {
         self.wanted.range(versions_of(name)).next().is_none()
             && directory::index(&self.metadata, name).is_ok_and(|entry| Some(entry.incarnation) == created)
     }
+}
+
+/// The wait of a current version until the other nodes have it too.
+pub(super) struct Succession {
+    since: Moment,
+    ask_at: Moment,
+    answer: Option<oneshot::Receiver<bool>>,
 }
 
 impl<S: Source> Follower<S> {
@@ -71,7 +87,8 @@ impl<S: Source> Follower<S> {
             self.select(&current.0, wanted)?;
         }
 
-        if self.close_all_but(&definitions.wanted) || is_changed {
+        let awaited = self.awaited_versions(&definitions.wanted);
+        if self.close_all_but(&definitions.wanted, &awaited) || is_changed {
             self.remove_leftovers();
         }
         Ok(())
@@ -147,8 +164,9 @@ impl<S: Source> Follower<S> {
             others.into_iter().find_map(|(_, old, index)| Some((old, index.with_schema(&wanted.schema)?)));
         let Some((old, index)) = taken else { return false };
         self.indexes.change(|all| {
-            let open = all.remove(&old).map(|open| OpenIndex { index: Arc::new(index), ..open });
-            all.extend(open.map(|open| (current.clone(), open)));
+            let Some(mut open) = all.remove(&old) else { return };
+            open.replaced.push(old.1, open.index.schema());
+            all.insert(current.clone(), OpenIndex { index: Arc::new(index), ..open });
         });
         true
     }
@@ -201,28 +219,77 @@ impl<S: Source> Follower<S> {
         std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(schema_in).collect()
     }
 
-    /// Closes the versions that are not wanted, unless they have documents that the wanted one lacks. Returns whether
-    /// it has closed any.
-    fn close_all_but(&self, wanted: &BTreeMap<Version, Wanted>) -> bool {
+    /// The wanted versions that other nodes may lack, so that searches still need their predecessors. The answers of
+    /// those nodes are taken in a later round, because a slow one must not delay the indexing.
+    fn awaited_versions(&mut self, wanted: &BTreeMap<Version, Wanted>) -> BTreeSet<Version> {
+        let all = self.indexes.all();
+        let has_predecessor = |current: &&Version| {
+            all.range(versions_of(&current.0))
+                .any(|(version, open)| version != *current || !open.replaced.is_empty())
+        };
+        let mut awaited = BTreeSet::from_iter(wanted.keys().filter(has_predecessor).cloned());
+
+        // Without this feature, a search takes whichever version each node has.
+        awaited.retain(|_| !is_lacked(&self.core, SEARCH_SCHEMAS));
+        self.successions.retain(|current, _| awaited.contains(current));
+
+        let now = self.begun;
+        awaited.retain(|current| {
+            let succession = self.successions.entry(current.clone()).or_insert(Succession {
+                since: now,
+                ask_at: now,
+                answer: None,
+            });
+            match succession.answer.as_mut().map(oneshot::Receiver::try_recv) {
+                Some(Ok(true)) => return false,
+                Some(Err(oneshot::error::TryRecvError::Empty)) => return true,
+                _ => succession.answer = None,
+            }
+
+            if now >= succession.ask_at {
+                let (reply, answer) = oneshot::channel();
+                let core = self.core.clone();
+                let current = current.clone();
+                let waited = now.saturating_sub(succession.since);
+                actix_rt::spawn(async move {
+                    reply.send(schemas::serves_everywhere(&core, &current, waited).await)
+                });
+                succession.answer = Some(answer);
+                succession.ask_at = now + ASK_EVERY;
+            }
+            true
+        });
+        awaited
+    }
+
+    /// Closes the versions that are not wanted, unless they have documents that the wanted one lacks, or searches may
+    /// need them while that one is `awaited`. Returns whether it has closed any.
+    fn close_all_but(&self, wanted: &BTreeMap<Version, Wanted>, awaited: &BTreeSet<Version>) -> bool {
         self.indexes.change(|all| {
-            let is_ahead = |old: &OpenIndex, current: &OpenIndex| {
-                let has_read_more = old.read.keys().any(|partition| !current.read.contains_key(partition));
-                has_read_more || !old.ready.is_subset(&current.ready)
-            };
-            // The wanted version is not open if it has failed, or could not be created.
-            let still_answers = |name: &str, old: &OpenIndex| {
-                wanted.iter().any(|(version, wanted)| {
-                    (version.0 == name && wanted.incarnation == old.incarnation)
-                        && all.get(version).is_none_or(|current| is_ahead(old, current))
-                })
-            };
-            let is_needless = |(version, open): &(&Version, &OpenIndex)| {
-                !wanted.contains_key(version) && !still_answers(&version.0, open)
-            };
-            let closed = Vec::from_iter(all.iter().filter(is_needless).map(|(version, _)| version.clone()));
+            let mut closed = Vec::new();
+            let mut kept_for_others = BTreeMap::<&str, usize>::new();
+            for (version, old) in all.iter().filter(|(version, _)| !wanted.contains_key(version)) {
+                let successor = wanted.range(versions_of(&version.0)).next();
+                let successor = successor.filter(|(_, wanted)| wanted.incarnation == old.incarnation);
+
+                // The wanted version is not open if it has failed, or could not be created.
+                let is_needed = successor.is_some_and(|(successor, _)| match all.get(successor) {
+                    Some(current) if !old.is_ahead_of(current) => {
+                        let is_useful = awaited.contains(successor) && !current.is_ahead_of(old);
+                        let kept = kept_for_others.entry(&version.0).or_default();
+                        *kept += usize::from(is_useful);
+                        is_useful && *kept <= OLD_VERSIONS_MAX
+                    }
+                    _ => true,
+                });
+                closed.extend((!is_needed).then(|| version.clone()));
+            }
 
             all.retain(|version, open| {
                 open.is_current = wanted.contains_key(version);
+                if open.is_current && !awaited.contains(version) {
+                    open.replaced = ReplacedSchemas::default();
+                }
                 !closed.contains(version)
             });
             !closed.is_empty()
