@@ -99,6 +99,9 @@ fn a_ttl_is_obeyed_or_refused() {
 
     assert_eq!(set_props(node, "/buckets/b/props", json!({ "allow_mult": true })).status, 204);
     assert_eq!(node.ask("POST", "/buckets/b/counters/c?ttl=5", "1").status, 400);
+    for header in [(EXPIRES_AT, "2090-01-01T00:00:00Z"), ("x-riak-meta-ringwork-ttl", "5")] {
+        assert_eq!(ask(node.address, "POST", "/buckets/b/counters/c", &[header], "1").unwrap().status, 400);
+    }
     assert_eq!(set_props(node, "/buckets/b/props", json!({ "ttl": 5 })).status, 204);
     assert_eq!(node.ask("POST", "/buckets/b/counters/c", "1").status, 400);
 

@@ -340,7 +340,7 @@ impl KvStore {
         }
     }
 
-    /// Reads an object from a quorum, and fails if the read is degraded. Values have expired as for any reader.
+    /// Reads an object from a quorum, and fails if the read is degraded. It lacks the values that have expired.
     async fn read_for_certain(
         &self,
         name: &ObjectName,
@@ -349,7 +349,7 @@ impl KvStore {
     ) -> Result<Object, KvFailure> {
         match self.read_object(name, options, ends).await? {
             (mut object, false) => {
-                object.expire(|| self.expiry_time_ms());
+                object.expire(|| self.time_of_conditions_ms());
                 Ok(object)
             }
             (_, true) => Err(uncertain()),

@@ -6,6 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The header with the end of a value, in answers and in writes.
 pub(crate) const EXPIRES_AT: &str = "x-ringwork-expires-at";
+/// The header of the metadata entry with a time to live.
+pub(crate) const METADATA_HEADER: &str = "x-riak-meta-ringwork-ttl";
 /// Dates in headers have years of four digits.
 pub(crate) const YEAR_9999_MS: u64 = 253_370_764_800_000;
 

@@ -122,13 +122,13 @@ impl Content {
         media + metadata + links + indexes
     }
 
-    /// Whether both have the same value and metadata. The times of writing and expiry, and the remembered writes, are
-    /// ignored.
+    /// Whether both have the same value and metadata. The time and the remembered writes are ignored. So is the time
+    /// of expiry, if both have one.
     pub fn says_the_same(&self, other: &Self) -> bool {
         let plain = |content: &Self| {
             let mut plain = Self { modified: HybridTime::default(), ..content.clone() };
             plain.forget_writes();
-            plain.set_expires_at_ms(None);
+            plain.set_expires_at_ms(content.expires_at_ms().map(|_| 0));
             plain
         };
         plain(self) == plain(other)

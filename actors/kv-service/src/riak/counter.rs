@@ -58,7 +58,7 @@ pub(super) async fn add(
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());
     let amount = amount
         .ok_or_else(|| Fault::bad_request("the body must be a 64-bit whole number, such as 5 or -1"))?;
-    let (wanted, begun) = (asked.update_request()?, riak.store().now());
+    let (wanted, begun) = (asked.update_request(request)?, riak.store().now());
     let once = client_key(request)?.as_deref().map(OperationKey::of);
     let done = riak
         .store()

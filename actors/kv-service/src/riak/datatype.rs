@@ -106,7 +106,7 @@ pub(super) async fn update(
     // The update has succeeded, so a failure to show the value must not look like a refusal.
     let done = riak
         .store
-        .update(&asked.update_request()?, update)
+        .update(&asked.update_request(request)?, update)
         .await
         .map_err(|failure| Fault::of(failure, asked.n()))?;
     let degraded = done.fetched.as_ref().is_some_and(|fetched| fetched.degraded);

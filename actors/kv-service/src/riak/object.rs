@@ -76,8 +76,10 @@ impl ObjectRequest {
     }
 
     /// The same for the update of a counter or another data type.
-    pub(super) fn update_request(&self) -> Result<Request<'_>, Fault> {
-        if self.parameters.get("ttl").is_some() {
+    pub(super) fn update_request(&self, request: &HttpRequest) -> Result<Request<'_>, Fault> {
+        let has_header =
+            [ttl::EXPIRES_AT, ttl::METADATA_HEADER].iter().any(|name| request.headers().contains_key(*name));
+        if has_header || self.parameters.get("ttl").is_some() {
             return Err(Fault::bad_request(
                 "counters and other data types cannot expire, so they take no ttl",
             ));

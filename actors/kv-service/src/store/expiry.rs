@@ -17,6 +17,8 @@ use std::time::Duration;
 
 const NEEDS_UPGRADE: &str = "objects can expire once every member runs a release that has a ttl";
 
+/// The clocks of other members are known only this well. Without it, a write could find what a read has not found.
+const CLOCK_ERROR_MS: u64 = 250;
 /// A running vnode sweeps by itself, so only one that has just been moved here waits for this many sweeps.
 const SWEEPS_BETWEEN_LOOKS: u32 = 10;
 
@@ -41,6 +43,12 @@ impl KvStore {
     /// The time by which readers see values expire. A node whose clock is far ahead uses that of the others.
     pub(super) fn expiry_time_ms(&self) -> u64 {
         self.calls.core().node.majority_ms()
+    }
+
+    /// The time by which a write takes values for absent. It then replaces them, so one clock that is ahead must not
+    /// decide that.
+    pub(super) fn time_of_conditions_ms(&self) -> u64 {
+        self.expiry_time_ms().min(self.calls.core().node.reached_ms().saturating_add(CLOCK_ERROR_MS))
     }
 
     /// Gives a value the end that it asks for, or else that of its bucket. Returns whether it has one.

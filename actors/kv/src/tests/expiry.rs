@@ -83,7 +83,9 @@ fn a_key_that_is_written_once_is_free_again() {
     write(&mut harness, "k", "first", Some(1000), Conflicts::First);
     harness.pass(500);
     assert!(matches!(write(&mut harness, "k", "first", Some(1000), Conflicts::First), PutReply::Stored(_)));
-    assert!(matches!(write(&mut harness, "k", "second", None, Conflicts::First), PutReply::Refused(_)));
+    for value in ["first", "second"] {
+        assert!(matches!(write(&mut harness, "k", value, None, Conflicts::First), PutReply::Refused(_)));
+    }
 
     harness.pass(500);
     write(&mut harness, "k", "second", None, Conflicts::First);
