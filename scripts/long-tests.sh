@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
-  for history in links readers deletions subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done
+  for history in links readers deletions expiry subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done
   for history in undelete rollback; do scripts/sim.sh --seeds 100 --history "$history"; done
   scripts/sim.sh
   scripts/sim.sh --mutants

@@ -21,7 +21,7 @@ PUTS_PER_SECOND = 2000
 VALUE_BYTES = 1000
 TTL_SECONDS = 10
 GETS = 20_000
-ROUNDS = 12
+ROUNDS = 24
 GROWTH_MAX = 1.3
 
 
@@ -79,10 +79,11 @@ def drill(node: Node, seconds: int) -> list[str]:
             print(f"{written_bytes / 1e6:.0f} MB written, {sizes[-1] / 1e6:.0f} MB on disk, a get takes {costs[-1]:.0f} µs")
         time.sleep(max(0.0, begun + 1 - time.monotonic()))
 
+    # A sweep or a flush that runs during the gets can double their figure, so the cheapest round of each third counts.
     third = seconds // 3
     growth = {
         "disk use": statistics.mean(sizes[-third:]) / statistics.mean(sizes[third:-third]),
-        "a get": statistics.median(costs[-ROUNDS // 3 :]) / statistics.median(costs[ROUNDS // 3 : -ROUNDS // 3]),
+        "a get": min(costs[-ROUNDS // 3 :]) / min(costs[ROUNDS // 3 : -ROUNDS // 3]),
     }
     print(", ".join(f"{name}: {ratio:.2f} times that of the second third" for name, ratio in growth.items()))
     return [f"{name} keeps growing" for name, ratio in growth.items() if ratio > GROWTH_MAX]

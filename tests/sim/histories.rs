@@ -85,6 +85,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "paused-queries" => paused_queries::run(seed),
         "readers" => time::readers::run(seed, readable),
         "deletions" => time::deletions::run(seed, readable),
+        "expiry" => time::deletions::run_expiry(seed, readable),
         "undelete" => recovery::run(seed, false),
         "rollback" => recovery::run(seed, true),
         "missing-parts" => lagging_replicas::missing_parts(seed),

@@ -71,6 +71,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
                     "paused-queries",
                     "readers",
                     "deletions",
+                    "expiry",
                     "undelete",
                     "rollback",
                 ],

@@ -285,7 +285,10 @@ fn exporter(metadata: Metadata, is_stream: bool) -> Exporter {
     let quorum = QuorumDefaults { n_val: 3, r: Count::Quorum, w: Count::Quorum };
     Box::new(move |copies| {
         let KvItem { name, mut object } = joined(copies)?;
-        object.expire(|| Clock::system().wall_ms());
+        // A stream would send a deletion, and one wrong clock must not cause that. It follows the sweep instead.
+        if !is_stream {
+            object.expire(|| Clock::system().wall_ms());
+        }
         // This includes receipts, which are in no bucket.
         if object.is_empty() {
             return Ok(Vec::new());
@@ -368,6 +371,7 @@ fn request(line: Value) -> Result<ImportRequest, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringwork_core::ids::{ClusterId, Dot, ReplicaId};
 
     #[test]
     fn an_empty_key_is_named() {
@@ -377,6 +381,21 @@ mod tests {
         ] {
             assert!(request(line).err().unwrap().contains("key"));
         }
+    }
+
+    #[test]
+    fn only_an_export_leaves_out_a_value_by_the_clock() {
+        let mut content = Content::of("v");
+        content.set_expires_at_ms(Some(1));
+        let mut object = ringwork_kv::Object::new();
+        let dot = Dot { actor: ReplicaId(1), counter: 1 };
+        assert!(object.put(content, &Default::default(), dot, Conflicts::Latest));
+
+        let item = KvItem { name: ObjectName::new(DEFAULT_TYPE, b"b", b"k").unwrap(), object };
+        let copies = [recovery::encoded(&item).unwrap()];
+        let lines =
+            |is_stream| exporter(Metadata::new(ClusterId([1; 16])), is_stream)(&copies).unwrap().len();
+        assert_eq!([false, true].map(lines), [0, 1]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 mod replies;
 
+use crate::adoption;
 use crate::command::{Add, KvCommand, KvReply, Put, PutRefusal, PutReply, Stored, Write};
 use crate::content::Content;
 use crate::counter::keyed::KeyedAdditions;
@@ -410,6 +411,7 @@ impl Kv {
         // If this turn fails, the next sweep finds the flag missing.
         if std::mem::take(&mut self.is_new) {
             entries::mark_built(&self.store);
+            adoption::mark_done(&self.store);
         }
         Ok(())
     }
@@ -587,7 +589,8 @@ impl Vnode for Kv {
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), KvError> {
         turn.later(self.config.sweep_interval, KvCommand::Sweep);
-        if entries::restart_if_incomplete(&self.store)? || !entries::are_built(&self.store)? {
+        let lacks_entries = entries::restart_if_incomplete(&self.store)? || !entries::are_built(&self.store)?;
+        if lacks_entries || !adoption::is_done(&self.store)? {
             turn.later(Duration::ZERO, KvCommand::Reap);
         }
         Ok(())

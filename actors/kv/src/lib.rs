@@ -10,6 +10,7 @@
 //! `reap` (deleted and expired objects), [`keys`] (listings), [`request`] (the quorums of a request), [`index`]
 //! (secondary indexes), [`datatype`] (sets, maps and the like), [`mapreduce`] (jobs and their functions).
 
+mod adoption;
 pub mod blob {
     //! Bytes from clients.
     pub use ringwork_core::wire::blob::Blob;

@@ -13,7 +13,9 @@
 //!
 //! Expired values are removed by the confirmed time. If an object only ever had values that expire, a copy that arrives
 //! from anywhere has expired too. Such objects have a horizon of their own, which is the stable time itself.
+//! Links and streams can lag far behind that, so with them the history is kept as long as any.
 
+use crate::adoption;
 use crate::command::KvCommand;
 use crate::kv::{DeleteMode, Kv, KvError};
 use crate::limits::REAPED_PER_TURN_MAX;
@@ -175,10 +177,14 @@ impl Kv {
         let step_ms = (keep_ms / HORIZON_STEPS).max(1);
         let deleted_ms = turn.stable_ms().saturating_sub(keep_ms) / step_ms * step_ms;
         let more_deleted = self.forget(Horizon::Deleted, deleted_ms)?;
-        let more_expired = self.forget(Horizon::Expired, turn.stable_ms())?;
+        let expired_ms = if turn.is_linked() { deleted_ms } else { turn.stable_ms() };
+        let more_expired = self.forget(Horizon::Expired, expired_ms)?;
 
         let next_expiry = self.remove_expired(turn)?;
-        let pause = (more_to_bury || more_deleted || more_expired).then_some(NEXT_TURN).or(next_expiry);
+        let more_to_adopt = adoption::adopt_some(&self.store)?;
+        let pause = (more_to_bury || more_deleted || more_expired || more_to_adopt)
+            .then_some(NEXT_TURN)
+            .or(next_expiry);
         if let Some(pause) = pause.filter(|pause| self.reaping.ask(turn.now_ms(), *pause)) {
             turn.later(pause, KvCommand::Reap);
         }

@@ -10,6 +10,7 @@
 //! | NUL `e`, time, name | empty: the first value of the object expires at this time |
 //! | NUL `f`, time, name | empty: the object is buried, and all values that it ever had expire by this time |
 //! | NUL `F` | the horizon of those objects |
+//! | NUL `E` | how far the rows of earlier releases are checked for values that expire: see `adoption` |
 //! | NUL `p`, SHA-1 of a name, id | a part of a large value, or with one more byte a slice of it: see `parts` |
 //! | NUL `i`, NUL `l`, NUL `x` | secondary indexes: see [`crate::index`] |
 //!
@@ -215,7 +216,7 @@ pub(crate) fn queue_of(object: &Object) -> Option<(Queue, HybridTime)> {
 
     Some(match object.history_end_ms() {
         Some(end_ms @ 1..) => (Queue::Expired, HybridTime::at_ms(end_ms)),
-        _ => (Queue::Buried, object.latest()),
+        _ => (Queue::Buried, object.last_change()),
     })
 }
 
@@ -255,12 +256,22 @@ pub(crate) fn keep(
     Ok(())
 }
 
+/// Stages all rows of an abridged object whose values expire, if its row does not say so.
+pub(crate) fn adopt(keyspace: &Keyspace, item: &KvItem, row: &[u8]) -> Result<(), RowError> {
+    if item.object.first_end_ms().is_some() && !matches!(row, [LAYOUT, EXPIRING | DEAD, ..]) {
+        keyspace.put(item.name.shared(), write(item)?);
+        queue_key(item).into_iter().for_each(|key| keyspace.put(key, Vec::new()));
+        crate::index::entries::keep(keyspace, None, Some(item));
+    }
+    Ok(())
+}
+
 /// The index rows of objects that wait for some time to come. An object is in one queue at most.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Queue {
     /// Dead objects with tombstones, by the time of their latest write.
     WithTombstones,
-    /// Buried objects, likewise.
+    /// Buried objects, by the time of their latest write or expiry.
     Buried,
     /// Objects with a value that expires, by the first end.
     Expiring,
@@ -321,16 +332,17 @@ pub(crate) fn visit_queue(
     checked
 }
 
-/// Whether there are objects that expire, or what is left of them. If that cannot be read, the vnode has to report it.
+/// Whether there may be objects that expire, or what is left of them. If that cannot be read, the vnode has to report it.
 pub fn has_expiring_objects(read: &Snapshot) -> bool {
-    [Queue::Expiring, Queue::Expired].into_iter().any(|queue| {
-        let mut has_one = false;
-        let visited = visit_queue(read, queue, 0..=u64::MAX, &mut |_| {
-            has_one = true;
-            Flow::Break(())
-        });
-        has_one || visited.is_err()
-    })
+    !crate::adoption::is_done(read).unwrap_or(false)
+        || [Queue::Expiring, Queue::Expired].into_iter().any(|queue| {
+            let mut has_one = false;
+            let visited = visit_queue(read, queue, 0..=u64::MAX, &mut |_| {
+                has_one = true;
+                Flow::Break(())
+            });
+            has_one || visited.is_err()
+        })
 }
 
 /// A time up to which a vnode has forgotten dead objects.

@@ -417,6 +417,11 @@ pub trait Host {
         let _ = setting;
         0
     }
+    /// See [`Turn::is_linked`].
+    #[doc(hidden)]
+    fn is_linked(&self) -> bool {
+        false
+    }
     /// See [`Turn::earlier_run_ms`].
     #[doc(hidden)]
     fn earlier_run_ms(&self) -> u64 {
@@ -510,6 +515,12 @@ impl<'a, V: Vnode> Turn<'a, V> {
     #[doc(hidden)]
     pub fn retention_of_cluster(&self, setting: &str) -> u64 {
         self.host.retention_of_cluster(setting)
+    }
+
+    /// Whether the cluster sends or receives over a link or a stream. The stable time does not wait for those.
+    #[doc(hidden)]
+    pub fn is_linked(&self) -> bool {
+        self.host.is_linked()
     }
 
     /// The time of the last commit before this node's start. It is ahead of the clock if that was set back.

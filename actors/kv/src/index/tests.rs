@@ -139,9 +139,9 @@ fn long_entries_are_found() {
 fn long_entries_of_the_third_release_are_indexed() {
     let (mut vnode, query) = (Harness::new(), range("t_bin", b"a", b"z"));
     vnode.stored(indexed("k", &[("t_bin", &[b'm'; 5000])]));
-    let rows = vnode.rows();
-    vnode.vnode.store.remove(rows[0].clone());
-    vnode.vnode.store.put([b"\0l", &rows[0][2..14], b"k"].concat(), vec![1, 15]);
+    let entry = vnode.rows().into_iter().find(|row| row.starts_with(b"\0i")).unwrap();
+    vnode.vnode.store.remove(entry.clone());
+    vnode.vnode.store.put([b"\0l", &entry[2..14], b"k"].concat(), vec![1, 15]);
     vnode.end_turn();
 
     vnode.start();
@@ -175,7 +175,8 @@ fn objects_of_earlier_releases_are_indexed_in_the_background() {
 fn the_rows_do_not_change() {
     let mut vnode = Harness::new();
     vnode.stored(indexed("k", &[("n_int", b"-2"), ("t_bin", b"a\0")]));
-    let expected: [&[u8]; 4] = [
+    let expected: [&[u8]; 5] = [
+        b"\0E",
         b"\0iq\xe3U_\x98\xe7\xf0\x8f\x87g\xe6\xb9a\0\xff\0\0k",
         b"\0i\xccM\xa9*/\xe6O\xd5\xdb\xad\x9d?\x7f\xff\xff\xff\xff\xff\xff\xfek",
         b"\0x",

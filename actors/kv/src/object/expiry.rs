@@ -1,7 +1,8 @@
 //! Values with a time to live (TTL). This module defines what expiry does to an object. It does not know the time.
 //!
 //! A value carries its end as metadata, so every copy of it expires by itself, wherever it is and whenever it arrives.
-//! Expiry removes the value and keeps the history, as burying does. That merges like any other change.
+//! Expiry removes the value and keeps the history, as burying does, and notes its time there. That merges like any other
+//! change.
 //!
 //! The history stops replaced values from coming back, so it usually has to stay as long as a tombstone. But if all of
 //! those had an end as well, it can go once they have expired. Such a history has a *mark*: an entry under a reserved
@@ -12,6 +13,7 @@ use super::{Object, drop_replaced};
 use crate::content::Content;
 use crate::limits::{KvInputError, TTL_SECONDS_MAX};
 use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::{Dot, ReplicaId};
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -21,6 +23,9 @@ pub const TTL_METADATA: &str = "ringwork-ttl";
 /// The metadata entry with the end of a value, in milliseconds since 1970.
 const END: &str = "\0e";
 const MARK: ReplicaId = ReplicaId(u64::MAX - 1);
+/// The counter of this replica id is the end of the last value that has expired. So expiry changes the causal context,
+/// like a delete, and the history is kept from that time on.
+const EXPIRED_AT: ReplicaId = ReplicaId(u64::MAX - 2);
 /// The low bits of the mark's counter. The others hold a time up to the year 2527.
 const CHECKSUM_BITS: u32 = 20;
 /// If a write shortens the life of an object by more than this, its history is kept like that of a deleted object.
@@ -92,8 +97,19 @@ impl Object {
 
         // An expired value may be the only one that knows that another was replaced.
         drop_replaced(&mut self.values);
+        let ends_ms =
+            self.values.values().filter_map(Content::expires_at_ms).filter(|end_ms| *end_ms <= now_ms);
+        let expired_at = Dot { actor: EXPIRED_AT, counter: ends_ms.fold(1, u64::max) };
+
         self.values.retain(|_, content| !content.has_expired(now_ms));
+        self.values.discard(&[expired_at].into_iter().collect());
         true
+    }
+
+    /// The time of the last write or expiry.
+    pub(crate) fn last_change(&self) -> HybridTime {
+        let expired_at = self.context().dots().find(|dot| dot.actor == EXPIRED_AT);
+        self.latest.max(HybridTime::at_ms(expired_at.map_or(0, |dot| dot.counter)))
     }
 
     /// The time by which every value that the object has ever had expires; `None` if some may not. It is 0 for an
@@ -124,7 +140,7 @@ impl Object {
 /// The counter of the mark for a history; `None` if the time does not fit.
 fn mark_of(history: &CausalContext, end_ms: u64) -> Option<u64> {
     let mut hasher = SipHasher13::new_with_keys(6, 0);
-    for dot in history.dots().filter(|dot| dot.actor != MARK) {
+    for dot in history.dots().filter(|dot| ![MARK, EXPIRED_AT].contains(&dot.actor)) {
         hasher.write(&dot.actor.0.to_be_bytes());
         hasher.write(&dot.counter.to_be_bytes());
     }

@@ -1,6 +1,7 @@
 //! Tests of values with a time to live: what reads and lists show, what is left of them, and old copies.
 
 use crate::command::{Put, PutReply};
+use crate::condition::Conditions;
 use crate::content::{Content, IndexEntry};
 use crate::harness::{Harness, put, some, values};
 use crate::index::IndexQuery;
@@ -10,9 +11,11 @@ use crate::limits::REAPED_PER_TURN_MAX;
 use crate::object::{Conflicts, KvItem};
 use crate::props::PutRules;
 use proptest::prelude::*;
+use ringwork_core::clock::hybrid::{HybridTime, Stamp};
+use ringwork_core::ids::Dot;
 use ringwork_core::module::question::{Question, Seen};
 use ringwork_core::module::store::Flow;
-use ringwork_core::module::vnode::Merged;
+use ringwork_core::module::vnode::{Host, Merged, Turn};
 use std::collections::BTreeSet;
 
 const MINUTE_MS: u64 = 60_000;
@@ -149,6 +152,87 @@ fn a_deletion_that_the_writer_had_not_seen_is_kept_as_long_as_any() {
     harness.pass(DAY_MS);
     harness.merge(copy);
     assert!(harness.get("k").is_empty());
+}
+
+#[test]
+fn a_context_from_before_the_expiry_fails_a_condition() {
+    for waited_ms in [1000, 61_000] {
+        let mut harness = started(1);
+        write(&mut harness, "k", "lease", Some(1000), Conflicts::Latest);
+        let conditions =
+            Conditions { if_not_modified: Some(harness.get("k").context()), ..Conditions::default() };
+
+        harness.pass(waited_ms);
+        assert!(matches!(harness.put(Put { conditions, ..put("k", "renewed") }), PutReply::Refused(_)));
+    }
+}
+
+/// The host of a cluster with a link. A sweep needs nothing else of it.
+struct Linked;
+
+impl Host for Linked {
+    fn stamp_above(&mut self, _: HybridTime) -> Stamp {
+        panic!("a sweep needs no time")
+    }
+
+    fn dot(&mut self) -> Dot {
+        panic!("a sweep needs no dot")
+    }
+
+    fn is_linked(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn with_a_link_the_history_stays_for_ten_days_after_the_end() {
+    let mut harness = Harness::new();
+    write(&mut harness, "marked", "v", Some(30 * DAY_MS), Conflicts::Latest);
+    for ttl_ms in [None, Some(30 * DAY_MS)] {
+        write(&mut harness, "unmarked", "v", ttl_ms, Conflicts::Latest);
+    }
+
+    for (days, objects) in [(30, 2), (9, 2), (2, 0)] {
+        harness.pass(days * DAY_MS);
+        let place = harness.place();
+        harness.vnode.reap(&mut Turn::new(&mut Linked, place)).unwrap();
+        harness.end_turn();
+        assert_eq!(harness.fold().iter().filter(|item| item.object.is_empty()).count(), objects);
+    }
+}
+
+#[test]
+fn values_that_an_earlier_release_has_stored_expire_too() {
+    let mut harness = Harness::new();
+    for number in 0..1200 {
+        write(&mut harness, &number.to_string(), "v", Some(1000), Conflicts::Latest);
+    }
+
+    // That release knows neither the rows nor the flags of expiry.
+    for key in harness.rows() {
+        let mut value = harness.vnode.store.get(&key).unwrap().unwrap().to_vec();
+        match key[..] {
+            [0, b'e' | b'E', ..] => {
+                harness.vnode.store.remove(key);
+                continue;
+            }
+            [0, b'i', ..] => value[1] &= 0x7f,
+            [0, ..] => {}
+            _ => value[1] = 0,
+        }
+        harness.vnode.store.put(key, value);
+    }
+    harness.end_turn();
+    let query = IndexQuery::exact("default", b"b", "value_bin", b"v").unwrap().to_list(Conflicts::Latest);
+    let keys = KvList::Keys { bucket_type: "default".into(), bucket: "b".into() };
+    let found = |harness: &Harness| [&query, &keys].map(|list| rows_at(harness, list.clone(), 1000));
+    assert_eq!(found(&harness), [1200; 2]);
+
+    harness.start();
+    harness.pass(500);
+    assert_eq!(found(&harness), [0; 2]);
+    harness.pass(3 * MINUTE_MS);
+    assert!(harness.fold().is_empty());
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn after_its_time_a_history_is_forgotten_with_every_row_and_does_not_come_back_f
         assert_eq!(one.fold().len(), 2, "not yet");
         one.pass(2 * DAY_MS);
         assert_eq!(one.fold().len(), 1);
-        assert_eq!(one.rows().len(), 3, "the other object, the horizon, and the mark of the indexes");
+        assert_eq!(one.rows().len(), 4, "the other object, the horizon, and the flags of indexes and expiry");
         // The clock of the other replica is behind, so it still has everything, and a read would send it.
         for item in two.fold() {
             let expected = if item.object.is_dead() { Merged::Absorbed } else { Merged::Unchanged };
@@ -172,7 +172,7 @@ fn more_than_a_turn_forgets_is_forgotten_in_several_and_none_is_left() {
     harness.stored(Put { ..put("alive", "x") });
     harness.pass(10 * DAY_MS + 2 * 3600 * 1000);
     assert_eq!(harness.fold().len(), 1);
-    assert_eq!(harness.rows().len(), 3);
+    assert_eq!(harness.rows().len(), 4);
     assert!(harness.host.now_ms > last);
 }
 

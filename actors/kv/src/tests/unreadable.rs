@@ -63,9 +63,9 @@ fn burying_and_forgetting_go_on_beside_a_row_that_is_no_object() {
             assert_eq!(harness.get(key).is_empty(), delete_mode != DeleteMode::Keep);
         }
         harness.pass(u64::try_from(config.tombstone_keep.as_millis()).unwrap() * 2);
-        // The unreadable row, the horizon and the flag of the indexes are left.
+        // The unreadable row, the horizon and the flags of indexes and expiry are left.
         let rows = harness.rows();
-        assert_eq!(rows.len(), 3, "{rows:?}");
+        assert_eq!(rows.len(), 4, "{rows:?}");
         assert!(rows.contains(&name("b").bytes().to_vec()));
     }
 }

@@ -5,7 +5,7 @@ use super::super::{Calls, EveryField, ID, Write, object};
 use super::{Faults, any_node, plan_of, until};
 use actix::{Actor, Context, Handler, Message};
 use futures_util::future::{join, join_all};
-use ringwork::kv::{BucketProps, Content, Deleted, Kv, KvConfig, PutRequest, Request};
+use ringwork::kv::{BucketProps, Conditions, Content, Deleted, Kv, KvConfig, PutRequest, Request, Tags};
 use ringwork::prelude::*;
 use ringwork_core::ids::Partition;
 use ringwork_core::internal::shorten_removals;
@@ -45,12 +45,6 @@ trait Forgetful: 'static {
 
 /// Runs one seed. Most have kv; the other modules add ten minutes to each expiry, so their runs are long.
 pub fn run(seed: u64, readable: bool) -> Report {
-    fn of<F: Forgetful>(seed: u64, readable: bool) -> Report {
-        let clients = Rc::new(Deletions::<F>(PhantomData));
-        let service = service_with::<F::Module>(F::config(), clients, |builder| builder, |_| {});
-        world::run(plan_of(seed, F::Module::SERVICE), service, readable)
-    }
-
     shorten_removals(Some(KEPT));
     let report = match seed % 20 {
         18 => of::<EveryField>(seed, readable),
@@ -59,6 +53,17 @@ pub fn run(seed: u64, readable: bool) -> Report {
     };
     shorten_removals(None);
     report
+}
+
+/// Runs one seed in which objects of kv expire in place of being deleted.
+pub fn run_expiry(seed: u64, readable: bool) -> Report {
+    of::<Sessions>(seed, readable)
+}
+
+fn of<F: Forgetful>(seed: u64, readable: bool) -> Report {
+    let clients = Rc::new(Deletions::<F>(PhantomData));
+    let service = service_with::<F::Module>(F::config(), clients, |builder| builder, |_| {});
+    world::run(plan_of(seed, F::Module::SERVICE), service, readable)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -208,6 +213,55 @@ impl Forgetful for Kv {
         let (store, name, props) = object(calls, &key);
         let found = store.get(&Request::new(&name, &props)).await.ok()?;
         Some(found.object.siblings().any(|sibling| !sibling.content.deleted))
+    }
+}
+
+/// Objects with a time to live that is longer than the run. A delete replaces one by a value that has expired.
+struct Sessions;
+
+impl Sessions {
+    async fn put_expired(calls: Calls<Kv>, key: &str, put: PutRequest) -> bool {
+        let (store, name, props) = object(calls, key);
+        let mut content = Content::of("ended");
+        content.set_expires_at_ms(Some(1));
+        store.put(&Request::new(&name, &props), PutRequest { content, ..put }).await.is_ok()
+    }
+}
+
+impl Forgetful for Sessions {
+    type Module = Kv;
+    const REST: Duration = Kv::REST;
+    const FAULTS: u64 = Kv::FAULTS;
+    const WITH_VALUE: Option<&str> = Kv::WITH_VALUE;
+
+    fn config() -> KvConfig {
+        <Kv as Forgetful>::config()
+    }
+
+    async fn write(calls: Calls<Kv>, key: String) -> bool {
+        // No clock may make a write take an older session for absent. Its own write has ended long ago.
+        let older = key.strip_prefix("key").and_then(|number| number.parse::<u64>().ok()?.checked_sub(100));
+        if let Some(older) = older {
+            let conditions = Conditions { if_none_match: Some(Tags::Any), ..Conditions::default() };
+            let put = PutRequest { conditions, ..PutRequest::default() };
+            Self::put_expired(calls.clone(), &format!("key{older}"), put).await;
+        }
+
+        let (store, name, props) = object(calls, &key);
+        let mut content = Content::of("value");
+        content.metadata.insert("ringwork-ttl".to_owned(), "86400".to_owned());
+        store.put(&Request::new(&name, &props), PutRequest::of(content)).await.is_ok()
+    }
+
+    async fn delete(calls: Calls<Kv>, key: String) -> bool {
+        let (store, name, props) = object(calls.clone(), &key);
+        let Ok(found) = store.get(&Request::new(&name, &props)).await else { return false };
+        let put = PutRequest { seen: found.object.context(), ..PutRequest::default() };
+        !found.object.is_dead() && Self::put_expired(calls, &key, put).await
+    }
+
+    async fn exists(calls: Calls<Kv>, key: String) -> Option<bool> {
+        <Kv as Forgetful>::exists(calls, key).await
     }
 }
 

@@ -88,6 +88,11 @@ impl Host for TurnHost<'_> {
         self.node.record().current().retention.get(setting).copied().unwrap_or(u64::MAX)
     }
 
+    fn is_linked(&self) -> bool {
+        let directory = self.node.link_directory();
+        !directory.links.is_empty() || !directory.sources.is_empty()
+    }
+
     fn earlier_run_ms(&self) -> u64 {
         self.node.modules.times.earlier_run_ms()
     }
