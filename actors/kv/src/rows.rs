@@ -332,7 +332,8 @@ pub(crate) fn visit_queue(
     checked
 }
 
-/// Whether there may be objects that expire, or what is left of them. If that cannot be read, the vnode has to report it.
+/// Whether there may be objects that expire, or what is left of them. If that cannot be read, the vnode
+/// has to report it.
 pub fn has_expiring_objects(read: &Snapshot) -> bool {
     !crate::adoption::is_done(read).unwrap_or(false)
         || [Queue::Expiring, Queue::Expired].into_iter().any(|queue| {

@@ -57,7 +57,8 @@ impl Definition {
             <fieldType name="string" class="solr.StrField"/><fieldType name="long" class="solr.LongPointField"/>
             <fieldType name="text" class="solr.TextField">
             <analyzer><tokenizer name="standard"/><filter name="lowercase"/></analyzer></fieldType>
-            <fieldType name="prose" class="solr.TextField"><analyzer><tokenizer name="standard"/>{}</analyzer></fieldType>
+            <fieldType name="prose" class="solr.TextField">
+            <analyzer><tokenizer name="standard"/>{}</analyzer></fieldType>
             <field name="id" type="string"/><field name="title" type="prose"/><field name="copy" type="text"/>
             <field name="colour" type="{}"/><field name="size" type="{}"/>{}{}
             <dynamicField name="_yz_*" type="string"/><dynamicField name="*_i" type="long"/></schema>"#,

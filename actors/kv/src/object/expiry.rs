@@ -1,8 +1,8 @@
 //! Values with a time to live (TTL). This module defines what expiry does to an object. It does not know the time.
 //!
 //! A value carries its end as metadata, so every copy of it expires by itself, wherever it is and whenever it arrives.
-//! Expiry removes the value and keeps the history, as burying does, and notes its time there. That merges like any other
-//! change.
+//! Expiry removes the value and keeps the history, as burying does, and notes its time there. That merges like any
+//! other change.
 //!
 //! The history stops replaced values from coming back, so it usually has to stay as long as a tombstone. But if all of
 //! those had an end as well, it can go once they have expired. Such a history has a *mark*: an entry under a reserved
