@@ -321,10 +321,10 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_title_than_is_looked_at_is_sent_as_rows() {
-        let titled = |rows: usize| parts(("title;\n".repeat(rows) + "id;a\n1;2").as_bytes()).unwrap();
-        assert_eq!(titled(19), ["21 1;2"]);
-        assert_eq!(titled(20).len(), 21, "no row is dropped");
+    fn a_title_that_is_too_long_to_be_certain_of_needs_the_option() {
+        let titled = |rows: usize| parts(("title;\n".repeat(rows) + "id;a\n1;2").as_bytes());
+        assert_eq!(titled(19).unwrap(), ["21 1;2"]);
+        assert!(titled(20).unwrap_err().contains("--skip-lines 20"));
     }
 
     #[test]
