@@ -518,9 +518,16 @@ impl Consensus {
             late(
                 "archive",
                 archive_seconds,
-                "run 'backup DIR --follow', or give it up with 'backup DIR --stop'",
+                match standby_seconds {
+                    Some(_) => "it waits until the restore has ended, or the standby is promoted",
+                    None => "run 'backup DIR --follow', or give it up with 'backup DIR --stop'",
+                },
             ),
-            late("standby", standby_seconds, "do 'backup --follow' and 'restore --follow' run?"),
+            late(
+                "standby",
+                standby_seconds,
+                "do 'backup --follow' and 'restore --follow' run? If a restore was interrupted, run it again",
+            ),
             closed.then(|| {
                 "they are closed, and refuse calls. If no standby has taken over, use 'entities open'"
                     .to_owned()

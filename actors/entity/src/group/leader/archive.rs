@@ -13,6 +13,8 @@ use ringwork_core::wire::blob::Blob;
 
 /// An idle group gets a cut after this time, so that its next leader knows the lag.
 const IDLE_CUT_MS: u64 = 30_000;
+/// The place in the log of an archive that has to begin again. It is beyond all entries.
+const INTERRUPTED: u64 = u64::MAX;
 
 pub(super) fn open_cuts(group: &mut LedGroup) -> Result<(), EntityError> {
     group.pending.cuts = None;
@@ -41,9 +43,19 @@ pub(super) fn begin_archive(group: &mut LedGroup, archive: String) -> Result<(),
     group.put_own_row(ARCHIVE, group.mode.rows.reader.clone())
 }
 
+/// The archive gets a gap, and no entries are kept for it. The group still knows it, so that its lag shows.
+pub(super) fn interrupt_archive(group: &mut LedGroup) -> Result<(), EntityError> {
+    let Some(reader) = &mut group.mode.rows.reader else { return Ok(()) };
+    reader.place.index = INTERRUPTED;
+    group.put_own_row(ARCHIVE, group.mode.rows.reader.clone())
+}
+
 fn follows(group: &LedGroup, reader: &Reader) -> bool {
-    let is_known = group.mode.rows.reader.as_ref().is_some_and(|known| known.archive == reader.archive);
-    is_known && leads_to(reader.place, group.term)
+    let is_its = |known: &Reader| known.archive == reader.archive && known.place.index != INTERRUPTED;
+    let is_known = group.mode.rows.reader.as_ref().is_some_and(is_its);
+
+    // A leader of an earlier release begins a restore without interrupting the archive.
+    is_known && !group.mode.is_restoring() && leads_to(reader.place, group.term)
 }
 
 pub(super) fn peek(group: &mut LedGroup, reader: Reader) -> Result<Peeked, EntityError> {

@@ -5,6 +5,7 @@
 //! has its receipt at the receiver, and none has arrived without having been sent.
 
 use super::Leader;
+use super::archive::interrupt_archive;
 use super::mode::Restore;
 use crate::call::wire::protocol::{Answer, RestoreStep};
 use crate::call::wire::requests::{Question, TakeSnapshot};
@@ -67,6 +68,10 @@ impl Leader {
             (RestoreStep::Cancel, Some(false)) if self.is_empty()? => self.group.mode.rows.restore = None,
             (RestoreStep::Check | RestoreStep::Cancel, _) => return Ok(()),
             (RestoreStep::Begin, None) => {
+                // The cluster never serves the states on the way, so no archive or backup that began earlier gets them.
+                interrupt_archive(&mut self.group)?;
+                self.group.mode.release_all_holds();
+
                 self.group.mode.rows.restore = Some(Restore { backup, is_finished: false });
                 changes.extend(self.group.mode.rows.standby.take().map(|_| (rows::STANDBY.into(), None)));
             }

@@ -27,6 +27,20 @@ fn one_archive_follows_a_group_and_learns_of_its_changes() {
 }
 
 #[test]
+fn an_archive_that_has_missed_a_restore_learns_of_a_gap() {
+    let mut bench = Bench::new();
+    archive::begin_archive(&mut bench.group, "first".to_owned()).unwrap();
+    let reader = bench.group.mode.rows.reader.clone().unwrap();
+
+    archive::interrupt_archive(&mut bench.group).unwrap();
+    assert!(archive::peek(&mut bench.group, reader.clone()) == Ok(Peeked::Gap));
+    assert!(archive::begin_archive(&mut bench.group, "second".to_owned()).is_err());
+
+    archive::begin_archive(&mut bench.group, "first".to_owned()).unwrap();
+    assert!(matches!(archive::peek(&mut bench.group, reader), Ok(Peeked::Follows { .. })));
+}
+
+#[test]
 fn only_the_latest_command_writes_to_a_standby() {
     let mut bench = Bench::new();
     bench.group.mode.rows.restore = Some(Restore { backup: "site".to_owned(), is_finished: false });
