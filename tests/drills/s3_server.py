@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import dataclasses
 import hashlib
 import hmac
 import itertools
@@ -12,7 +13,7 @@ import subprocess
 import threading
 import time
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from xml.etree import ElementTree
 
@@ -95,7 +96,7 @@ class Server:
 
     def ask(self, method: str, name: str = "", parameters: dict[str, str] | None = None) -> Answer:
         """Sends a signed request without a body, for an object or for the bucket."""
-        path = urllib.parse.quote(f"/{BUCKET}/{name}".rstrip("/"))
+        path = urllib.parse.quote(f"/{BUCKET}/{name}" if name else f"/{BUCKET}")
         query = urllib.parse.urlencode(sorted((parameters or {}).items()), quote_via=urllib.parse.quote)
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         empty = hashlib.sha256().hexdigest()
@@ -127,6 +128,20 @@ class Server:
             parameters["continuation-token"] = token
 
 
+@dataclasses.dataclass
+class Request:
+    """As the program has signed it."""
+
+    method: str
+    path: str
+    body: bytes
+    headers: dict[str, str]
+
+
+def error(status: int, code: str) -> Answer:
+    return Answer(status, f"<Error><Code>{code}</Code><Message>The proxy says so.</Message></Error>".encode())
+
+
 class Proxy:
     """Delays and counts all requests, and spoils `fault_share` of them. The testbed's AWS_* variables lead to it."""
 
@@ -134,7 +149,10 @@ class Proxy:
         self.upstream = server.url
         self.address = free_address()
         self.fault_share = 0.0
+        self.delay_seconds = DELAY_SECONDS
         self.is_away = False
+        # It may answer in the server's place.
+        self.rule: Callable[[Request], Answer | None] = lambda _: None
 
         self.lock = threading.Lock()
         self.requests = collections.Counter[str]()
@@ -210,9 +228,11 @@ class Relay(BaseHTTPRequestHandler):
             raise ConnectionAbortedError
 
         fault = self.server.proxy.admit(self.command, self.path)
-        time.sleep(DELAY_SECONDS)
+        time.sleep(self.server.proxy.delay_seconds)
+        if ruled := self.server.proxy.rule(Request(self.command, self.path, body, dict(self.headers))):
+            return self.reply(ruled)
         if fault == "503":
-            return self.reply(Answer(503, b"<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>"))
+            return self.reply(error(503, "SlowDown"))
         if fault == "cut upload":
             self.upstream.fresh().http.request(self.command, self.path, body[: length // 2], dict(self.headers))
             raise ConnectionAbortedError

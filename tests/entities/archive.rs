@@ -231,9 +231,13 @@ fn an_earlier_base_and_the_chosen_time_hold() {
 
     // The missing segment interrupts the restore after its base.
     (2..1000).for_each(|number| drop(std::fs::remove_dir_all(format!("{path}/backup-{number}"))));
-    let (file, aside) = (format!("{path}/archive/000000/000000001.lz4"), source.path("aside"));
+    let head: Value =
+        serde_json::from_slice(&std::fs::read(format!("{path}/archive/head.json")).unwrap()).unwrap();
+    // The one with the users is read before the restore begins.
+    let name = if head["archive"]["accounts_segment"] == 1 { "000000002.lz4" } else { "000000001.lz4" };
+    let (file, aside) = (format!("{path}/archive/000000/{name}"), source.path("aside"));
     std::fs::rename(&file, &aside).unwrap();
-    target.refuses(&format!("restore {path} --at {at}"), "000000001.lz4");
+    target.refuses(&format!("restore {path} --at {at}"), name);
     std::fs::rename(aside, file).unwrap();
 
     target.refuses(&format!("restore {path} --finish --as-is"), &at);

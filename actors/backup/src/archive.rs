@@ -20,7 +20,7 @@ pub(super) use head::{Base, Head, Link, Point, Reach, Span};
 pub(super) use segments::Segment;
 
 use super::files::{Directory, Manifest, sha256};
-use super::storage::{Place, is_unavailable};
+use super::storage::{Place, Written, is_unavailable};
 use super::warn;
 use head::Writer;
 use ringwork_server::command::client::CliError;
@@ -61,7 +61,7 @@ fn read_head(file: &Place) -> Result<Head, CliError> {
 
 impl Base {
     pub(super) fn manifest(&self, directory: &Directory) -> Result<Manifest, CliError> {
-        let manifest = Some(directory.finished(Some(self.backup))?).filter(|it| it.sha256() == self.sha256);
+        let manifest = Some(directory.finished(self.backup)?).filter(|it| it.sha256() == self.sha256);
         manifest.ok_or_else(|| damaged(&directory.of(self.backup), "the archive is based on another backup"))
     }
 }
@@ -70,7 +70,7 @@ impl Base {
 pub(crate) struct Archive {
     folder: Place,
     pub(super) head: Head,
-    /// Whose head this is, if the archive is or was in a bucket.
+    /// The name of the head, if the archive is or was in a bucket. It begins with that of its writer.
     head_writer: Option<String>,
     /// The last writer in a bucket, if the head from a directory is later than its head.
     outdated_writer: Option<String>,
@@ -78,6 +78,10 @@ pub(crate) struct Archive {
     pub(super) is_changing_hands: bool,
     reads_copy_of_head: bool,
     saved_heads: u64,
+    /// An upload of the last head may still arrive, so the next one needs another name.
+    must_rename_head: bool,
+    /// Whether a head was renamed since this was last reset. Its old files can be removed.
+    pub(super) has_renamed_head: bool,
 }
 
 impl Archive {
@@ -94,6 +98,8 @@ impl Archive {
             is_changing_hands: false,
             reads_copy_of_head: false,
             saved_heads: 0,
+            must_rename_head: false,
+            has_renamed_head: false,
         }
     }
 
@@ -104,8 +110,12 @@ impl Archive {
 
         let is_of_segments =
             |name: &str| name.len() == 6 && name.starts_with('0') && name.parse::<u32>().is_ok();
-        let has_begun = archive.head_writer.is_some()
-            || archive.folder.names()?.iter().any(|name| name == "head.json" || is_of_segments(name));
+        let mut has_begun = archive.head_writer.is_some();
+        for name in if has_begun { Vec::new() } else { archive.folder.names()? } {
+            has_begun = has_begun
+                || name == "head.json"
+                || is_of_segments(&name) && archive.folder.join(name).has_files()?;
+        }
         if !has_begun {
             return Ok(None);
         }
@@ -133,10 +143,15 @@ impl Archive {
 
     /// Opens the archive for a new writer, or begins one with this head. On a disk, the caller has the lock.
     pub(super) fn take_over(root: &Place, first_head: Head) -> Result<Self, CliError> {
-        let control = Control::read(&Self::folder(root))?;
-        let name = control.claim()?;
+        let name = Control::read(&Self::folder(root))?.claim()?;
 
-        let mut archive = Self::open(root)?.unwrap_or_else(|| Self::new(root, first_head));
+        // Another cluster may have begun an archive here since the caller has looked.
+        let mut archive = match Self::open(root)? {
+            Some(archive) if archive.head.cluster != first_head.cluster => {
+                return Err(root.unusable("it has the archive of another cluster; take a new directory"));
+            }
+            opened => opened.unwrap_or_else(|| Self::new(root, first_head)),
+        };
         archive.head_writer = root.is_in_bucket().then(|| name.clone());
 
         let first_segment = archive.head.span.next_segment;
@@ -154,23 +169,29 @@ impl Archive {
         archive.head.writers.push(Writer { name, first_segment, is_in_file_names });
         archive.head.last_backup =
             archive.head.bases().map(|base| base.backup).fold(archive.head.last_backup, u32::max);
-
-        if let Some(Err(error)) = control.newest_head().map(|predecessor| control.remove_before(predecessor))
-        {
-            warn(&format!("old files cannot be removed: {error}"));
-        }
         Ok(archive)
     }
 
     pub(super) fn refresh(&mut self) -> Result<(), CliError> {
-        for _ in 0..HEAD_READS_MAX {
-            let head = self.read_head_or_copy();
+        for attempt in 0..HEAD_READS_MAX {
+            let read = self.read_head_or_copy();
             let control = Control::read(&self.folder)?;
             let newest =
                 control.newest_head().filter(|writer| Some(*writer) != self.outdated_writer.as_deref());
-            if newest == self.head_writer.as_deref() {
-                // An upload that has timed out can still arrive, and replace a later head until the next step.
-                let head = head?;
+
+            // A head that was the newest during this call is recent enough, although its writer has renamed it since.
+            let is_same_writer =
+                newest.map(control::writer_of) == self.head_writer.as_deref().map(control::writer_of);
+            let is_recent = attempt > 0 && is_same_writer && matches!(read, Ok((_, None)));
+            if newest == self.head_writer.as_deref() || is_recent {
+                let (head, damage) = read?;
+                if let Some(error) = damage
+                    && !std::mem::replace(&mut self.reads_copy_of_head, true)
+                {
+                    warn(&format!("reading {}, which may end earlier: {error}", self.heads()[1]));
+                }
+
+                // Release 0.3.0 does not rename its head, so a late upload can replace that until the next step.
                 let progress = |head: &Head| (head.span.next_segment, head.now());
                 let is_of_same_writer = head.writers.last() == self.head.writers.last();
                 if !(self.folder.is_in_bucket()
@@ -196,11 +217,12 @@ impl Archive {
         control::heads(&self.folder, self.head_writer.as_deref())
     }
 
-    fn read_head_or_copy(&mut self) -> Result<Head, CliError> {
+    /// With the copy, it also returns what is wrong with the head.
+    fn read_head_or_copy(&self) -> Result<(Head, Option<CliError>), CliError> {
         let [head, copy] = self.heads();
         let error = match read_head(&head) {
             Err(error) if !is_unavailable(&error) => error,
-            read => return read,
+            read => return read.map(|head| (head, None)),
         };
 
         let head = read_head(&copy).map_err(|_| {
@@ -208,14 +230,21 @@ impl Archive {
                 "the archive has no usable head: {error}. --number still restores a full backup"
             ))
         })?;
-        if !std::mem::replace(&mut self.reads_copy_of_head, true) {
-            warn(&format!("reading {copy}, which may end earlier: {error}"));
-        }
-        Ok(head)
+        Ok((head, Some(error)))
     }
 
-    pub(super) fn damaged_heads(&self) -> Vec<String> {
-        self.heads().iter().filter_map(|file| Some(read_head(file).err()?.to_string())).collect()
+    pub(super) fn damaged_heads(&self) -> Result<Vec<String>, CliError> {
+        // A head under a new name gets its copy a moment later.
+        let before = Control::read(&self.folder)?;
+        let awaits_copy = self.head_writer.as_deref().is_some_and(|head| before.awaits_copy_of(head));
+        let heads = self.heads().into_iter().take(if awaits_copy { 1 } else { 2 });
+        let damage = Vec::from_iter(heads.filter_map(|file| Some(read_head(&file).err()?.to_string())));
+
+        // The service removes the heads under earlier names.
+        let is_replaced = !damage.is_empty()
+            && self.head_writer.is_some()
+            && Control::read(&self.folder)?.newest_head() > self.head_writer.as_deref();
+        Ok(if is_replaced { Vec::new() } else { damage })
     }
 
     /// How long a reader waits before it looks for a new head.
@@ -238,10 +267,18 @@ impl Archive {
         let file = HeadFile { format: FORMAT, sha256: sha256(archive.to_string().as_bytes()), archive };
         let text = format!("{}\n", json!(file));
 
-        let [head, copy] = self.heads();
-        head.write(text.clone())?;
-        if !self.folder.is_in_bucket() || self.saved_heads.is_multiple_of(HEADS_PER_COPY_IN_A_BUCKET) {
-            copy.write(text)?;
+        if std::mem::take(&mut self.must_rename_head) {
+            self.head_writer = self.head_writer.as_deref().map(control::renamed);
+            self.has_renamed_head = true;
+            self.saved_heads = 0;
+        }
+
+        let has_copy =
+            !self.folder.is_in_bucket() || self.saved_heads.is_multiple_of(HEADS_PER_COPY_IN_A_BUCKET);
+        for file in self.heads().iter().take(1 + usize::from(has_copy)) {
+            let written = file.replace(text.clone());
+            self.must_rename_head |= !matches!(written, Ok(Written::Once));
+            written?;
         }
         self.saved_heads += 1;
         self.confirm()
@@ -253,35 +290,49 @@ impl Archive {
         self.save()
     }
 
-    /// After a move between a directory and a bucket, the old head must not stand in for a lost one.
-    pub(super) fn remove_moved_heads(&self) -> Result<(), CliError> {
+    /// Removes the heads under earlier names, and those from before a move between a directory and a bucket. They must
+    /// not stand in for a lost one.
+    pub(super) fn remove_old_heads(&self) -> Result<(), CliError> {
         debug_assert!(self.saved_heads > 0, "the new head is stored first");
-        if !self.folder.is_in_bucket() {
-            return Control::read(&self.folder)?.remove_writers();
-        }
+        let control = self.confirm()?;
+        let Some(own) = &self.head_writer else { return control.remove_writers() };
+
+        control.remove_before(own)?;
         self.folder.remove_files(
             self.folder.names()?.iter().filter(|name| control::DISK_HEADS.contains(&name.as_str())),
         )
     }
 
-    /// Removes the files that the head no longer names. No backup may be under way.
-    pub(super) fn remove_unused(&self, directory: &Directory) -> Result<(), CliError> {
+    /// Removes the files that the head no longer names. The backups from `spared_from` on may be under way.
+    pub(super) fn remove_unused(&self, directory: &Directory, spared_from: u32) -> Result<(), CliError> {
         // What is listed before the confirmation cannot be a successor's.
         let mut backups = directory.numbers()?;
         self.confirm()?;
 
         // If this head is from an older copy, a finished backup that it has not begun may be the only intact one.
         let newest = self.head.bases().next_back().map_or(0, |base| base.backup);
-        backups.retain(|number| self.head.bases().all(|base| base.backup != *number));
+        backups
+            .retain(|number| *number < spared_from && self.head.bases().all(|base| base.backup != *number));
         for number in backups {
-            let is_unfinished =
-                || directory.manifest_if_begun(number).is_ok_and(|it| it.is_none_or(|it| !it.is_finished));
-            if number < newest || number == self.head.last_backup || is_unfinished() {
+            let is_replaced = number < newest || number == self.head.last_backup;
+            let is_unused = match directory.manifest_if_begun(number) {
+                Ok(Some(manifest)) if manifest.cluster != self.head.cluster => false,
+                Ok(manifest) => is_replaced || manifest.is_none_or(|manifest| !manifest.is_finished),
+                Err(error) if is_unavailable(&error) => return Err(error),
+                Err(_) => is_replaced,
+            };
+            if is_unused {
                 directory.of(number).remove_folder()?;
             }
         }
 
-        let oldest = self.head.bases().next().map_or(self.head.span.next_segment, |base| base.segment);
+        let is_backup_under_way = spared_from <= self.head.last_backup;
+        let oldest = match self.head.bases().next() {
+            Some(base) => base.segment,
+            // The first base needs the segments since its start.
+            None if is_backup_under_way => return Ok(()),
+            None => self.head.span.next_segment,
+        };
         let is_below = |name: &str, end: u64| {
             name.split(['.', '-']).next().and_then(|it| it.parse().ok()).is_some_and(|it: u64| it < end)
         };

@@ -169,7 +169,7 @@ pub(super) fn is_definition(entry: &Entry) -> bool {
     !OF_THE_CLUSTER.contains(&entry.namespace.as_str())
 }
 
-fn is_removed_account(entry: &Entry) -> bool {
+pub(super) fn is_removed_account(entry: &Entry) -> bool {
     let account = || serde_json::from_slice::<Account>(&STANDARD.decode(&entry.value).ok()?).ok();
     entry.namespace == ACCOUNTS && account().is_some_and(|account| account.removed)
 }

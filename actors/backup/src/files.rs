@@ -1,9 +1,9 @@
 //! The files of backups. Each backup is a numbered directory with a manifest, the metadata, and the parts of each
 //! module. A part has blocks of [`rows`], compressed with LZ4, in the order of their keys. A row with an empty value
-//! says that the key of an earlier backup is gone. The manifest is replaced after each part, and names only files that
-//! are synced.
+//! says that the key of an earlier backup is gone. The manifest names only files that are synced. On a disk it is
+//! replaced after each part. In a bucket it is written once, because an upload that has timed out can still arrive.
 
-use super::storage::{Place, READ_BYTES_MAX, Upload};
+use super::storage::{Place, READ_BYTES_MAX, Upload, is_unavailable};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -33,7 +33,8 @@ const MANIFEST: &str = "manifest.json";
 const METADATA: &str = "metadata.json";
 /// A block ends with the row that reaches this size.
 const BLOCK_BYTES: usize = 256 * 1024;
-/// In a bucket, a file whose name begins so reserves the number of a backup for one command.
+/// In a bucket, a file whose name begins so reserves the number of a backup for one command. It has the manifest as
+/// it was at the start.
 const RESERVED: &str = "reserved-";
 
 /// What one backup has.
@@ -121,6 +122,11 @@ impl Manifest {
         Origin { cluster: self.cluster.clone(), begun: self.begun.clone(), number: self.number }
     }
 
+    fn file_content(&self) -> String {
+        let whole = json!({ "sha256": sha256(json!(self).to_string().as_bytes()), "backup": self });
+        format!("{whole:#}\n")
+    }
+
     /// The number of items, and the size of the files.
     pub(super) fn totals(&self) -> (u64, u64) {
         let parts = self.modules.values().flat_map(|module| &module.parts);
@@ -156,7 +162,12 @@ impl Directory {
     /// For reading.
     pub(super) fn open(place: &Place) -> Result<Self, CliError> {
         place.require_folder()?;
-        Ok(Self { place: place.clone(), verified: RefCell::default(), _lock: None })
+        Ok(Self::unchecked(place))
+    }
+
+    /// For reading a place that may be no folder. It then has no backups.
+    pub(super) fn unchecked(place: &Place) -> Self {
+        Self { place: place.clone(), verified: RefCell::default(), _lock: None }
     }
 
     /// For writing.
@@ -173,7 +184,7 @@ impl Directory {
         self.of(manifest.number).join(Path::new(&file.name).file_name().unwrap_or_default())
     }
 
-    fn has_none(&self) -> CliError {
+    pub(super) fn has_none(&self) -> CliError {
         let advice = if self.place.join(MANIFEST).read().is_ok() {
             "; name the directory that contains this one"
         } else {
@@ -188,45 +199,73 @@ impl Directory {
         Ok(Vec::from_iter(self.place.names()?.into_iter().filter_map(number).collect::<BTreeSet<u32>>()))
     }
 
+    pub(super) fn has_backups(&self) -> Result<bool, CliError> {
+        for number in self.numbers()? {
+            if self.of(number).has_files()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// `None` if the backup was interrupted before it had written anything.
     pub(super) fn manifest_if_begun(&self, number: u32) -> Result<Option<Manifest>, CliError> {
-        let is_empty =
-            self.of(number).names()?.iter().all(|name| name == "manifest.new" || name.starts_with(RESERVED));
-        if is_empty { Ok(None) } else { self.manifest(number).map(Some) }
+        let files = self.of(number).list()?;
+        if files.iter().all(|file| file.name == "manifest.new" || file.name.starts_with(RESERVED)) {
+            return Ok(None);
+        }
+
+        // The reservations of earlier releases are empty.
+        let reservation = files.iter().find(|file| file.name.starts_with(RESERVED) && file.bytes > 0);
+        match reservation.filter(|_| files.iter().all(|file| file.name != MANIFEST)) {
+            // The metadata is written just before the manifest.
+            Some(_) if files.iter().any(|file| file.name == METADATA) => Err(self.of(number).unusable(
+                "it has lost its manifest, or was interrupted at its very end; delete it, or use --number",
+            )),
+            Some(reservation) => {
+                let path = self.of(number).join(&reservation.name);
+                Self::parse(&path, &path.read()?, number).map(Some)
+            }
+            None => self.manifest(number).map(Some),
+        }
     }
 
     pub(super) fn manifest(&self, number: u32) -> Result<Manifest, CliError> {
-        let path = self.of(number).join(MANIFEST);
-        let whole: Value = serde_json::from_slice(&path.read()?).map_err(|error| damaged(&path, error))?;
+        self.manifests(&[number]).remove(0)
+    }
+
+    /// Reads them side by side.
+    pub(super) fn manifests(&self, numbers: &[u32]) -> Vec<Result<Manifest, CliError>> {
+        let paths = Vec::from_iter(numbers.iter().map(|number| self.of(*number).join(MANIFEST)));
+        let contents = self.place.read_each(&paths).into_iter().zip(&paths).zip(numbers);
+        contents.map(|((content, path), number)| Self::parse(path, &content?, *number)).collect()
+    }
+
+    fn parse(path: &Place, content: &[u8], number: u32) -> Result<Manifest, CliError> {
+        let whole: Value = serde_json::from_slice(content).map_err(|error| damaged(path, error))?;
         if whole["sha256"] != sha256(whole["backup"].to_string().as_bytes()) {
-            return Err(damaged(&path, "it does not have its checksum"));
+            return Err(damaged(path, "it does not have its checksum"));
         }
         if [FORMAT, LATER_FORMAT].iter().all(|format| whole["backup"]["format"] != *format) {
             return Err(path.unusable("a later release has written it; use that one"));
         }
 
-        let manifest = Manifest::deserialize(&whole["backup"]).map_err(|error| damaged(&path, error))?;
+        let manifest = Manifest::deserialize(&whole["backup"]).map_err(|error| damaged(path, error))?;
         if manifest.number != number || manifest.base.is_some_and(|base| base >= number) {
-            return Err(damaged(&path, format!("it is that of backup {}", manifest.number)));
+            return Err(damaged(path, format!("it is that of backup {}", manifest.number)));
         }
         Ok(manifest)
     }
 
-    pub(super) fn last_finished(&self) -> Result<Option<Manifest>, CliError> {
-        for number in self.numbers()?.into_iter().rev() {
-            if let Some(manifest) = self.manifest_if_begun(number)?.filter(|manifest| manifest.is_finished) {
-                return Ok(Some(manifest));
-            }
-        }
-        Ok(None)
-    }
+    pub(super) fn finished(&self, number: u32) -> Result<Manifest, CliError> {
+        let manifest = match self.manifest(number) {
+            Err(error) if !is_unavailable(&error) => self.manifest_if_begun(number)?.ok_or(error)?,
+            read => read?,
+        };
 
-    /// The backup with this number, or else the last one that is finished.
-    pub(super) fn finished(&self, number: Option<u32>) -> Result<Manifest, CliError> {
-        let Some(number) = number else { return self.last_finished()?.ok_or_else(|| self.has_none()) };
         let unfinished =
             || CliError::Failed(format!("backup {number} is not finished; see '{PROGRAM} backup --help'"));
-        Some(self.manifest(number)?).filter(|manifest| manifest.is_finished).ok_or_else(unfinished)
+        Some(manifest).filter(|manifest| manifest.is_finished).ok_or_else(unfinished)
     }
 
     /// A backup and those that it needs, the newest first.
@@ -249,11 +288,11 @@ impl Directory {
         if directory.is_in_bucket() {
             // Of two commands that take the same number, at least one sees the other's file.
             let own = format!("{RESERVED}{}", random_name());
-            directory.join(&own).write("")?;
+            directory.join(&own).write(manifest.file_content())?;
             if directory.names()?.iter().any(|name| *name != own) {
                 return Err(directory.unusable("another backup is being written there"));
             }
-            return self.save(manifest);
+            return Ok(());
         }
 
         self.save(manifest)?;
@@ -261,8 +300,8 @@ impl Directory {
     }
 
     pub(super) fn save(&self, manifest: &Manifest) -> Result<(), CliError> {
-        let whole = json!({ "sha256": sha256(json!(manifest).to_string().as_bytes()), "backup": manifest });
-        self.of(manifest.number).join(MANIFEST).write(format!("{whole:#}\n"))
+        debug_assert!(manifest.is_finished || !self.place.is_in_bucket(), "a bucket gets only the last one");
+        self.of(manifest.number).join(MANIFEST).write(manifest.file_content())
     }
 
     pub(super) fn save_metadata(&self, manifest: &mut Manifest, entries: &[Entry]) -> Result<(), CliError> {

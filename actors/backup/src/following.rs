@@ -3,8 +3,10 @@
 
 mod job;
 pub(super) mod orders;
+mod pruning;
 mod watch;
 
+use super::accounts::FollowedAccounts;
 use super::archive::clock::{ArchiveClock, Stamp, TOLERANCE_MS};
 use super::archive::{Archive, Base, Head};
 use super::files::{Directory, Manifest, random_name, sha256};
@@ -16,11 +18,14 @@ use super::taking::take;
 use super::times::time;
 use super::{BackupArguments, JSON, RETRIED_FOR, announce, warn};
 use job::Job;
+use pruning::Pruning;
 use ringwork_cluster::backup::rows;
 use ringwork_core::internal::backoff::Backoff;
 use ringwork_platform::time::{Clock, Moment};
 use ringwork_server::command::client::{CliError, NodeClient};
-use ringwork_server::operate::backup::protocol::{ArchiveCursor, ArchiveOrder, StepTime, decode, encode};
+use ringwork_server::operate::backup::protocol::{
+    ArchiveCursor, ArchiveOrder, StepReport, StepTime, decode, encode,
+};
 use ringwork_server::operate::backup::routes::Contents;
 use std::io::Write;
 use std::time::Duration;
@@ -29,6 +34,8 @@ use watch::Watch;
 /// The pause after a failed full backup doubles each time.
 const BASE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), BASE_BACKOFF_MAX);
 const BASE_BACKOFF_MAX: Duration = Duration::from_secs(1800);
+/// A step waits no longer for the removal of a request for a full backup.
+const REQUEST_REMOVED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A full backup that is under way. It began before this segment of this span.
 struct Taking {
@@ -43,7 +50,9 @@ struct Following<'a> {
     route: String,
     directory: Directory,
     archive: Archive,
+    accounts: FollowedAccounts,
     watch: Watch,
+    pruning: Pruning,
 
     own_clock: Clock,
     started_at: Moment,
@@ -56,8 +65,9 @@ struct Following<'a> {
     /// No full backup begins before the service has run for so long.
     paused_until: Duration,
     base_backoff: Backoff,
-    /// An operator's request has been taken, but its file could not be removed.
+    /// An operator's request has been taken, but its file is not removed yet.
     has_stale_request: bool,
+    request_removal: Option<Job<()>>,
 }
 
 /// The module that an archive can follow, and its route.
@@ -107,7 +117,7 @@ pub(super) async fn follow(
 
     let _lock = Archive::folder(root).lock()?;
     let directory = Directory::open(root)?;
-    let is_empty = directory.numbers()?.is_empty();
+    let is_empty = !directory.has_backups()?;
     match Archive::open(root)? {
         Some(mut archive) if archive.head.cluster == cluster.cluster => {
             orders::require_no_writer(root, &mut archive).await?
@@ -132,7 +142,9 @@ pub(super) async fn follow(
         nodes,
         route,
         directory,
+        accounts: FollowedAccounts::default(),
         watch: Watch::new(root, &archive.head, arguments.verify_every),
+        pruning: Pruning::default(),
         own_clock,
         started_at,
         archive_clock: ArchiveClock::starting_at(now_ms),
@@ -144,6 +156,7 @@ pub(super) async fn follow(
         paused_until: Duration::ZERO,
         base_backoff: BASE_BACKOFF,
         has_stale_request: false,
+        request_removal: None,
     };
     following.resume(now_ms).await?;
 
@@ -161,7 +174,7 @@ impl Following<'_> {
 
     /// The pieces of an interrupted backup go first, because they may be what has filled the disk.
     async fn resume(&mut self, now_ms: u64) -> Result<(), CliError> {
-        self.remove_unused();
+        self.make_room();
         self.remove_old(self.arguments.keep)?;
 
         match self.save().await {
@@ -170,15 +183,14 @@ impl Following<'_> {
                 let downtime_ms =
                     now_ms.min(self.own_clock.wall_ms()).saturating_sub(self.archive.head.asked_ms);
                 self.remove_old(self.arguments.keep.saturating_sub(Duration::from_millis(downtime_ms)))?;
+                self.make_room();
                 self.save().await?;
             }
             saved => saved?,
         }
 
-        if let Err(error) = self.archive.remove_moved_heads() {
-            warn(&format!("old files cannot be removed: {error}"));
-        }
-        Ok(())
+        self.pruning.plan(Duration::ZERO);
+        self.prune()
     }
 
     async fn round(&mut self, output: &mut dyn Write) -> Result<(), CliError> {
@@ -189,6 +201,7 @@ impl Following<'_> {
         let result = self.taking.as_mut().and_then(|taking| taking.job.take_result());
         let taken = match self.taking.take_if(|_| result.is_some()).zip(result) {
             Some((taken, result)) => {
+                let result = result.and_then(|manifest| self.of_own_cluster(manifest));
                 result.map(|manifest| (taken, manifest)).map_err(|error| self.give_up_base(&error)).ok()
             }
             None => None,
@@ -205,11 +218,20 @@ impl Following<'_> {
             self.remove_old(self.arguments.keep)?;
             self.begin_base()?;
         }
-        Ok(())
+        self.prune()
+    }
+
+    fn of_own_cluster(&self, manifest: Manifest) -> Result<Manifest, CliError> {
+        if manifest.cluster != self.archive.head.cluster {
+            return Err(self.directory.of(manifest.number).unusable("its node is of another cluster"));
+        }
+        Ok(manifest)
     }
 
     /// Returns whether the cut is complete.
     async fn step(&mut self) -> Result<bool, CliError> {
+        self.accounts.read_if_changed(&self.nodes.current(), &self.archive.head.cluster).await;
+
         let head = &self.archive.head;
         let until_ms = head.restorable_until_ms().min(self.watch.readable_until_ms());
         let order = encode(&ArchiveOrder {
@@ -231,11 +253,17 @@ impl Following<'_> {
         };
         let request = sent_ms..uptime_ms();
 
-        let (node_time, cursor) = rows::take(&mut changes).unwrap_or_default();
+        let (report, cursor) = rows::take(&mut changes).unwrap_or_default();
         let cursor: ArchiveCursor = decode(&cursor)?;
-        let node_time = (!node_time.is_empty()).then(|| decode(&node_time)).transpose()?;
+        let report: Option<StepReport> = (!report.is_empty()).then(|| decode(&report)).transpose()?;
+        let node_time = report.map(|report| report.time);
         let is_complete = cursor.goal.is_none();
-        let has_news = cursor.complete_cut != head.span.reach.cut || !changes.is_empty();
+
+        // Only a complete cut gives a segment a time that is later than these entries.
+        let accounts = is_complete.then(|| self.accounts.take_unarchived()).flatten();
+        self.accounts.note_digest(report.and_then(|report| report.accounts_digest));
+        let has_news =
+            cursor.complete_cut != head.span.reach.cut || !changes.is_empty() || accounts.is_some();
 
         self.compare_clocks(node_time, request.end - request.start);
         // The first cut shows the clocks of the other nodes, if the asked one is behind them.
@@ -260,16 +288,19 @@ impl Following<'_> {
         let is_unproven =
             self.archive.head.span.bases.last().is_some_and(|base| self.segments_until < first_second(base));
         if has_news || is_unproven || jump.is_some() {
-            self.with_room(|archive| archive.append(&changes)).await?;
+            self.with_room(|archive| archive.append(&changes, accounts.as_deref())).await?;
             self.segments_until = self.archive.head.span.reach.until();
+        }
+        if self.accounts.are_archived() {
+            self.archive.head.accounts_until_ms = self.archive.head.asked_ms;
         }
         self.save().await.map(|()| is_complete)
     }
 
     async fn add_gap(&mut self) -> Result<(), CliError> {
         warn(&format!(
-            "the archive has a gap after {}: the logs were too long, or a group was recovered or put back. \
-             It goes on with a full backup, and standbys have to begin anew",
+            "the archive has a gap after {}: the logs were too long, a group was recovered or put back, or a \
+             restore has begun. It goes on with a full backup, and standbys have to begin anew",
             time(self.archive.head.restorable_until_ms())
         ));
         self.archive.head.add_gap();
@@ -294,6 +325,8 @@ impl Following<'_> {
     }
 
     async fn save(&mut self) -> Result<(), CliError> {
+        self.await_request_removal(Duration::ZERO).await;
+
         let control = self.with_room(Archive::save).await?;
         self.has_stale_request &= control.is_full_requested();
         if control.is_full_requested() && !self.has_stale_request {
@@ -301,14 +334,24 @@ impl Following<'_> {
             self.paused_until = Duration::ZERO;
 
             self.with_room(Archive::save).await?;
-            if let Err(error) = control.remove_request() {
-                warn(&format!(
-                    "further requests for a full backup are not seen until this one is removed: {error}"
-                ));
-                self.has_stale_request = true;
-            }
+            self.has_stale_request = true;
+            self.request_removal = Some(Job::start("prune", move || control.remove_request())?);
+            self.await_request_removal(REQUEST_REMOVED_WITHIN).await;
         }
         Ok(())
+    }
+
+    async fn await_request_removal(&mut self, patience: Duration) {
+        let Some(job) = &mut self.request_removal else { return };
+        let Some(result) = job.result_within(patience).await else { return };
+
+        self.request_removal = None;
+        match result {
+            Ok(()) => self.has_stale_request = false,
+            Err(error) => warn(&format!(
+                "further requests for a full backup are not seen until this one is removed: {error}"
+            )),
+        }
     }
 
     /// The changes matter more than a full backup, so one that has filled the disk is given up.
@@ -316,7 +359,14 @@ impl Following<'_> {
         &mut self,
         write: impl Fn(&mut Archive) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let error = match write(&mut self.archive) {
+        let mut result = write(&mut self.archive);
+        if result.is_err()
+            && !self.directory.place.is_in_bucket()
+            && self.pruning.ends_within(RETRIED_FOR).await
+        {
+            result = write(&mut self.archive);
+        }
+        let error = match result {
             Err(error) if !self.directory.place.is_in_bucket() => error,
             result => return result,
         };
@@ -374,7 +424,8 @@ impl Following<'_> {
     fn give_up_base(&mut self, error: &CliError) {
         warn(&format!("a full backup has failed, and is tried again: {error}"));
         self.back_off();
-        self.remove_unused();
+        self.make_room();
+        self.pruning.plan(Duration::ZERO);
     }
 
     fn add_base(&mut self, manifest: &Manifest, segment: u64) -> Result<(), CliError> {
@@ -385,14 +436,25 @@ impl Following<'_> {
         self.archive.save_with_copy()?;
 
         self.watch.read_soon();
-        self.remove_unused();
+        self.pruning.plan(Duration::ZERO);
         Ok(())
     }
 
-    /// A file that cannot be removed only costs space, so the archive goes on.
-    fn remove_unused(&self) {
-        if let Err(error) = self.archive.remove_unused(&self.directory) {
-            warn(&format!("old files cannot be removed: {error}"));
+    fn prune(&mut self) -> Result<(), CliError> {
+        let last_backup = self.archive.head.last_backup;
+        let spared_from = if self.taking.is_some() { last_backup } else { last_backup.saturating_add(1) };
+
+        let now = self.uptime();
+        self.pruning.poll(&self.directory.place, &mut self.archive, spared_from, now)
+    }
+
+    /// Prunes at once, because a disk may be too full for the next write. No backup may be under way.
+    fn make_room(&self) {
+        debug_assert!(self.taking.is_none());
+        if !self.directory.place.is_in_bucket()
+            && let Err(error) = self.archive.remove_unused(&self.directory, u32::MAX)
+        {
+            pruning::warn_of_failure(&error);
         }
     }
 
@@ -400,10 +462,13 @@ impl Following<'_> {
         if !self.archive.head.expire(keep) {
             return Ok(());
         }
+        self.pruning.plan(Duration::ZERO);
 
         // On a full disk, the head can only be written afterwards.
-        let saved = self.archive.save_with_copy();
-        self.remove_unused();
-        saved.or_else(|_| self.archive.save_with_copy()).map(drop)
+        if self.archive.save_with_copy().is_err() {
+            self.make_room();
+            self.archive.save_with_copy()?;
+        }
+        Ok(())
     }
 }

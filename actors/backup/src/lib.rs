@@ -4,7 +4,8 @@
 //! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
 //! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
 //! difference between two streams (`taking`). `restoring` sends the items back.
-//! `entries` decides what becomes of the metadata. `recovering` is undelete and rollback.
+//! `catalog` lists the backups of a place. `entries` decides what becomes of the metadata, and `accounts` which users a
+//! restore gets. `recovering` is undelete and rollback.
 //! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
 //!
 //! Entities do not merge. `following` keeps their changes in an `archive`, `standby` restores from that, and `extract`
@@ -16,7 +17,9 @@
 //!
 //! This crate is internal: any release may change it.
 
+mod accounts;
 mod archive;
+mod catalog;
 mod change_stream;
 mod distinct;
 mod entries;
@@ -67,6 +70,7 @@ the following ones are incremental: they have only what has changed.
 
 Examples:
   ringwork backup /srv/backups/ringwork
+  ringwork backup /srv/backups/ringwork --list
   ringwork backup /srv/backups/ringwork --verify
   ringwork backup s3://backups/ringwork
   ringwork backup /srv/archive --follow --node http://n1:8098,http://n2:8098";
@@ -110,11 +114,15 @@ pub struct BackupArguments {
     /// Only check all files against their checksums. No node is asked.
     #[arg(long, conflicts_with_all = ["full", "resume"])]
     verify: bool,
+    /// Only list what can be restored, by cluster and time. No data is read, and no node is asked.
+    #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial", "follow", "stop"])]
+    #[arg(conflicts_with_all = ["keep", "full_every", "interval", "verify_every"])]
+    list: bool,
     /// While nodes are down, go on with one copy of each key instead of a majority.
     #[arg(long, conflicts_with = "verify")]
     allow_partial: bool,
-    /// Continuous backup: archive the changes of entities each second. --node may list several URLs,
-    /// separated by commas.
+    /// Continuous backup: archive the changes of entities, users and settings each second. --node may list several
+    /// URLs, separated by commas.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial"])]
     follow: bool,
     /// The archive's retention: how far back a point-in-time restore can go at least. Older files are removed.
@@ -285,6 +293,7 @@ fn warn_of_missing(missing: &files::Missing) {
 pub async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let root = &arguments.storage.place(&arguments.directory)?;
     match () {
+        () if arguments.list => return catalog::list(root, arguments.node.json, output),
         () if arguments.verify => return verifying::verify(root, arguments.node.json, output),
         () if arguments.follow => return following::follow(root, &arguments, output).await,
         () if arguments.stop => return following::orders::stop(root, &arguments, output).await,
@@ -298,7 +307,7 @@ pub async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Resul
             );
         }
         return print_summary(
-            &following::orders::request_full(root, archive).await?,
+            &following::orders::request_full(root, archive, &arguments).await?,
             arguments.node.json,
             output,
         );

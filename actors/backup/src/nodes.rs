@@ -17,6 +17,8 @@ use std::time::Duration;
 const SERVICE_RETRIED_FOR: Duration = Duration::from_secs(24 * 3600);
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 const WARN_EVERY: Duration = Duration::from_secs(10);
+/// A failure that lasts, such as a restore for which an archive waits, is reported less and less often.
+const WARN_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) async fn contents(client: &NodeClient) -> Result<Contents, CliError> {
     understood(&client.get(CONTENTS).await?, client.url())
@@ -119,7 +121,9 @@ impl Nodes {
         &self,
         ask: impl AsyncFn(&NodeClient) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let (mut patience, mut warn_at) = (Patience::new(), WARN_EVERY / 5);
+        let mut patience = Patience::new();
+        let mut warn_at = WARN_EVERY / 5;
+        let mut renew_at = warn_at;
         loop {
             let client = self.current();
             let asked = tokio::select! {
@@ -128,11 +132,16 @@ impl Nodes {
             };
             match asked {
                 Err(error) if Patience::may_pass(&error) && patience.failed() < self.retried_for => {
-                    if patience.failed() > warn_at {
+                    let failed_for = patience.failed();
+                    if failed_for > warn_at {
                         warn(&format!("trying again: {error}"));
-                        warn_at = patience.failed() + WARN_EVERY;
-                        self.read_certificates_again();
+                        warn_at = failed_for + failed_for.clamp(WARN_EVERY, WARN_PAUSE_MAX);
                     }
+                    if failed_for > renew_at {
+                        self.read_certificates_again();
+                        renew_at = failed_for + WARN_EVERY;
+                    }
+
                     self.failures.update(|count| count + 1);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

@@ -130,7 +130,8 @@ pub(super) fn wanted<'a>(
 pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
     let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let Chosen { directory, manifest, later } = &chosen;
-    let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(manifest)?);
+    let chain = directory.chain(manifest.number)?;
+    let metadata = chosen.metadata()?;
     let modules = Vec::from_iter(manifest.modules.keys().cloned());
     let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
 
@@ -196,6 +197,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         module.restore_step(client, RestoreOrder::Begin(manifest.sha256())).await?;
     }
 
+    chosen.warn_of_outdated_users(&changes.written, &cluster);
     send_entries(client, &changes).await?;
     let mut restored = Restored {
         is_closed: false,

@@ -17,12 +17,16 @@ use ringwork_server::operate::backup::protocol::{self, RestoreAnswer, RestoreOrd
 use ringwork_server::operate::backup::routes::BINARY;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::time::Duration;
 
 /// nginx takes 1 MiB by default.
 const BATCH_BYTES: usize = 1_000_000;
 
 /// An interrupted command repeats about so many.
 const SEGMENTS_AT_A_TIME: u64 = 300;
+
+/// A standby that has caught up shows no progress, unless a round takes so much longer than the pause before it.
+const QUIET_FOR: Duration = Duration::from_secs(10);
 
 /// How far a cluster is.
 #[derive(Clone, Serialize, Deserialize)]
@@ -76,7 +80,9 @@ pub(super) struct Standby<'a> {
     pub(super) is_closed: bool,
     /// The rows that this command has sent.
     pub(super) items: u64,
+    /// Once the standby has caught up, this begins anew with each round.
     progress: Progress,
+    has_caught_up: bool,
 }
 
 impl<'a> Standby<'a> {
@@ -136,6 +142,7 @@ impl<'a> Standby<'a> {
             is_closed: false,
             items: 0,
             progress: Progress::new(),
+            has_caught_up: false,
         };
 
         // However early this command fails, no later one may go past the chosen time unasked.
@@ -173,8 +180,10 @@ impl<'a> Standby<'a> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        self.progress
-            .show(|| format!("restoring from {}: {} items so far", time(self.applied.at_ms), self.items));
+        if !self.has_caught_up || self.progress.elapsed() > self.archive.poll_interval() + QUIET_FOR {
+            self.progress
+                .show(|| format!("restoring from {}: {} items so far", time(self.applied.at_ms), self.items));
+        }
 
         self.turn.1 += 1;
         let query = [

@@ -20,6 +20,10 @@ pub(super) const READ_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 512 * 1024;
 /// A storage reports with this kind that it cannot tell what it has.
 const UNAVAILABLE: ErrorKind = ErrorKind::HostUnreachable;
 const UNAVAILABLE_CODE: &str = "storage-unavailable";
+/// The same if it has answered, but refuses that request, as for an object in cold storage.
+const DENIED: ErrorKind = ErrorKind::ConnectionRefused;
+/// It tells such an error from an outage.
+const DENIED_STATUS: u16 = 502;
 
 /// An argument that is a path or `s3://BUCKET/PREFIX`. In arguments of the type `PathBuf`, the program refuses URLs.
 pub type PathOrUrl = Box<Path>;
@@ -39,6 +43,15 @@ pub(super) struct Listed {
     pub(super) bytes: u64,
 }
 
+/// How a write has succeeded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Written {
+    Once,
+    /// An earlier attempt has failed, and may still arrive. It would undo any later write of that name.
+    #[cfg_attr(not(feature = "s3"), allow(dead_code))]
+    MayArriveAgain,
+}
+
 /// A large file that is being written. Nothing may refer to it until it is finished.
 pub(super) trait Upload: Write {
     fn finish(self: Box<Self>) -> io::Result<()>;
@@ -48,7 +61,7 @@ trait Storage: Send + Sync {
     /// Reads files side by side.
     fn read(&self, paths: &[&Path]) -> Vec<io::Result<Bytes>>;
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read>>;
-    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<()>;
+    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<Written>;
     fn upload(&self, path: &Path) -> io::Result<Box<dyn Upload>>;
     fn list(&self, folder: &Path) -> io::Result<Vec<Listed>>;
     fn remove_files(&self, paths: &[PathBuf]) -> io::Result<()>;
@@ -73,6 +86,11 @@ impl Display for Place {
 /// Whether the storage has not answered, or has denied access. That says nothing about the files.
 pub(super) fn is_unavailable(error: &CliError) -> bool {
     matches!(error, CliError::Refused { code: Some(code), .. } if code == UNAVAILABLE_CODE)
+}
+
+/// Whether the storage has not answered, so that it is of no use to ask for other files.
+pub(super) fn is_outage(error: &CliError) -> bool {
+    is_unavailable(error) && !matches!(error, CliError::Refused { status: DENIED_STATUS, .. })
 }
 
 impl StorageArguments {
@@ -146,11 +164,13 @@ impl Place {
     }
 
     pub(super) fn failed(&self, error: io::Error) -> CliError {
-        if error.kind() != UNAVAILABLE {
-            return self.unusable(error);
-        }
+        let status = match error.kind() {
+            UNAVAILABLE => 503,
+            DENIED => DENIED_STATUS,
+            _ => return self.unusable(error),
+        };
         CliError::Refused {
-            status: 503,
+            status,
             code: Some(UNAVAILABLE_CODE.to_owned()),
             message: format!("{self}: {error}"),
         }
@@ -174,8 +194,13 @@ impl Place {
         self.storage.open(&self.path).map_err(|error| self.failed(error))
     }
 
-    /// Replaces the file at once.
+    /// Writes the file at once. In a bucket, its name must never get another content.
     pub(super) fn write(&self, bytes: impl Into<Bytes>) -> Result<(), CliError> {
+        self.replace(bytes).map(drop)
+    }
+
+    /// The same for a file that changes. The caller has to give up its name after [`Written::MayArriveAgain`].
+    pub(super) fn replace(&self, bytes: impl Into<Bytes>) -> Result<Written, CliError> {
         self.storage.write(&self.path, bytes.into()).map_err(|error| self.failed(error))
     }
 
@@ -200,6 +225,11 @@ impl Place {
 
     pub(super) fn names(&self) -> Result<Vec<String>, CliError> {
         Ok(self.list()?.into_iter().map(|entry| entry.name).collect())
+    }
+
+    /// Some tools leave a marker for each folder in a bucket, so a folder can be listed although it is empty.
+    pub(super) fn has_files(&self) -> Result<bool, CliError> {
+        Ok(!self.list()?.is_empty())
     }
 
     /// Removes files of this folder.

@@ -4,7 +4,7 @@ use super::files::{Copies, Directory, FORMAT, LATER_FORMAT, Manifest, PartWriter
 use super::nodes::contents;
 use super::replicas::{Needed, Replicas};
 use super::snapshots::SnapshotModule;
-use super::storage::Place;
+use super::storage::{Place, is_outage, is_unavailable};
 use super::times::time;
 use super::{BackupArguments, warn};
 use bytes::Bytes;
@@ -42,15 +42,12 @@ pub(super) async fn take(
 
     let cluster = contents(client).await?;
     let directory = Directory::create(root)?;
-    let manifest = match base_number {
-        Some(number) => begun(&cluster, number, None),
-        None if arguments.resume => interrupted(&directory, &cluster)?,
-        None => next(&directory, &cluster, arguments.full)?,
-    };
-
     let mut progress = Progress::new();
-    let earlier = manifest.base.map_or(Ok(Vec::new()), |base| directory.chain(base))?;
-    earlier.iter().chain([&manifest]).try_for_each(|one| directory.verify(one, |_| true, &mut progress))?;
+    let (manifest, earlier) = match base_number {
+        Some(number) => (begun(&cluster, number, None), Vec::new()),
+        None if arguments.resume => interrupted(&directory, &cluster, &mut progress)?,
+        None => next(&directory, &cluster, arguments.full, &mut progress)?,
+    };
     if !arguments.resume {
         directory.begin(&manifest)?;
     }
@@ -73,45 +70,129 @@ pub(super) async fn take(
     Ok(run.manifest)
 }
 
-fn interrupted(directory: &Directory, cluster: &Contents) -> Result<Manifest, CliError> {
+/// A backup and those that it needs, if all their files are intact.
+fn intact_chain(
+    directory: &Directory,
+    number: u32,
+    progress: &mut Progress,
+) -> Result<Vec<Manifest>, CliError> {
+    let chain = directory.chain(number)?;
+    chain.iter().try_for_each(|one| directory.verify(one, |_| true, progress))?;
+    Ok(chain)
+}
+
+/// The manifest of the backup to continue, and those of the backups that it needs.
+fn interrupted(
+    directory: &Directory,
+    cluster: &Contents,
+    progress: &mut Progress,
+) -> Result<(Manifest, Vec<Manifest>), CliError> {
     let last = directory.numbers()?.pop().map_or(Ok(None), |number| directory.manifest_if_begun(number))?;
     let none =
         || CliError::Failed("no backup was interrupted there; run the command without --resume".to_owned());
-    of_cluster(last.filter(|last| !last.is_finished).ok_or_else(none)?, cluster)
-}
-
-fn of_cluster(manifest: Manifest, cluster: &Contents) -> Result<Manifest, CliError> {
-    if manifest.cluster == cluster.cluster {
-        return Ok(manifest);
+    let last = last.filter(|last| !last.is_finished).ok_or_else(none)?;
+    if last.cluster != cluster.cluster {
+        return Err(of_other_cluster(last.number));
     }
-    let number = manifest.number;
-    Err(CliError::Failed(format!(
-        "backup {number} is of another cluster; take another directory, or use --full"
-    )))
+
+    let earlier = last.base.map_or(Ok(Vec::new()), |base| intact_chain(directory, base, progress))?;
+    directory.verify(&last, |_| true, progress)?;
+    Ok((last, earlier))
 }
 
-/// The manifest of a new backup. It takes the place of one that was interrupted.
-fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Manifest, CliError> {
-    let last = directory.numbers()?.pop().unwrap_or(0);
-    // A damaged backup is neither replaced, nor in the way of a full one.
-    let is_interrupted = last > 0
-        && directory.manifest_if_begun(last).is_ok_and(|last| last.is_none_or(|last| !last.is_finished));
-    let replaces_last = is_interrupted && !directory.place.is_in_bucket();
-    if replaces_last {
-        warn(&format!("backup {last} was interrupted, and is begun again; --resume would have continued it"));
-    } else if is_interrupted {
+fn of_other_cluster(number: u32) -> CliError {
+    CliError::Failed(format!("backup {number} is of another cluster; give this one a directory of its own"))
+}
+
+/// The numbers of the last finished backups.
+#[derive(Default)]
+struct LastFinished {
+    own: Option<u32>,
+    /// Of another cluster, if it is later than that.
+    foreign: Option<u32>,
+}
+
+/// What cannot be read is skipped, because damage must not stop further backups.
+fn last_finished(
+    directory: &Directory,
+    numbers: &[u32],
+    cluster: &Contents,
+) -> Result<LastFinished, CliError> {
+    let mut last = LastFinished::default();
+    for &number in numbers.iter().rev() {
+        match directory.manifest_if_begun(number).map(|manifest| manifest.filter(|it| it.is_finished)) {
+            Ok(Some(manifest)) if manifest.cluster == cluster.cluster => {
+                return Ok(LastFinished { own: Some(number), ..last });
+            }
+            Ok(Some(_)) => last.foreign = last.foreign.or(Some(number)),
+            Ok(None) => {}
+            Err(error) if is_outage(&error) => return Err(error),
+            Err(error) => {
+                warn(&format!("backup {number} is not used: {error}"));
+
+                // Access to the earlier ones is denied, too.
+                if is_unavailable(&error) {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(last)
+}
+
+/// On a disk, a new backup takes the place of one that its own cluster has not finished.
+fn next_number(directory: &Directory, last: u32, cluster: &Contents) -> Result<u32, CliError> {
+    // A damaged backup is not replaced.
+    let manifest = (last > 0).then(|| directory.manifest_if_begun(last).ok()).flatten();
+    let unfinished = manifest.filter(|manifest| manifest.as_ref().is_none_or(|it| !it.is_finished));
+
+    if let Some(manifest) = unfinished {
+        if !directory.place.is_in_bucket() && manifest.is_none_or(|it| it.cluster == cluster.cluster) {
+            warn(&format!(
+                "backup {last} was interrupted, and is begun again; --resume would have continued it"
+            ));
+            return Ok(last);
+        }
         warn(&format!(
             "backup {last} is not finished; if its command has ended, delete {}",
             directory.of(last)
         ));
     }
+    last.checked_add(1).ok_or_else(|| directory.of(last).unusable("no higher number is left; rename it"))
+}
 
-    let base = if is_full { None } else { directory.last_finished()? };
-    let base = match base.map(|base| of_cluster(base, cluster)).transpose()? {
-        Some(base) if directory.chain(base.number)?.len() < CHAIN_MAX => Some(base),
-        _ => None,
+/// The manifest of a new backup, and those of the backups that it needs.
+fn next(
+    directory: &Directory,
+    cluster: &Contents,
+    is_full: bool,
+    progress: &mut Progress,
+) -> Result<(Manifest, Vec<Manifest>), CliError> {
+    let numbers = directory.numbers()?;
+    let last = last_finished(directory, &numbers, cluster)?;
+    match last.foreign {
+        Some(number) if last.own.is_none() && !is_full => return Err(of_other_cluster(number)),
+        Some(number) => warn(&format!(
+            "backup {number} is of another cluster, so a restore from {} needs --number. Give each cluster a \
+             directory of its own",
+            directory.place
+        )),
+        None => {}
+    }
+
+    // A lifecycle rule or a cleanup script removes the oldest backup first, which is the full one.
+    let earlier = match last.own.filter(|_| !is_full).map(|base| intact_chain(directory, base, progress)) {
+        Some(Ok(chain)) if chain.len() < CHAIN_MAX => chain,
+        Some(Err(error)) if is_outage(&error) => return Err(error),
+        Some(Err(error)) => {
+            warn(&format!("taking a full backup, because the last one cannot be restored: {error}"));
+            Vec::new()
+        }
+        Some(Ok(_)) | None => Vec::new(),
     };
-    Ok(begun(cluster, if replaces_last { last } else { last + 1 }, base.as_ref()))
+
+    let number = next_number(directory, numbers.last().copied().unwrap_or(0), cluster)?;
+    Ok((begun(cluster, number, earlier.first()), earlier))
 }
 
 fn begun(cluster: &Contents, number: u32, base: Option<&Manifest>) -> Manifest {
@@ -168,8 +249,12 @@ impl BackupRun<'_> {
         }
 
         // Last, so that it has the index or bucket type of every item.
-        let entries = contents(self.client).await?.metadata;
-        self.directory.save_metadata(&mut self.manifest, &entries)?;
+        let at_end = contents(self.client).await?;
+        if at_end.cluster != self.manifest.cluster {
+            return Err(CliError::Usage(format!("{} leads to more than one cluster", self.client.url())));
+        }
+
+        self.directory.save_metadata(&mut self.manifest, &at_end.metadata)?;
         self.manifest.is_finished = true;
         self.directory.save(&self.manifest)
     }

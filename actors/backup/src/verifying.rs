@@ -17,7 +17,9 @@ fn check_backup(
     intact: &[Manifest],
 ) -> Result<Option<Manifest>, CliError> {
     let Some(manifest) = directory.manifest_if_begun(number)? else { return Ok(None) };
-    directory.chain(number)?;
+    if manifest.is_finished {
+        directory.chain(number)?;
+    }
     directory.verify(&manifest, |_| true, &mut Progress::new())?;
 
     match manifest.base.filter(|base| intact.iter().all(|earlier| earlier.number != *base)) {
@@ -35,7 +37,7 @@ fn check_archive(
     archive: &mut Archive,
     errors: &mut Vec<String>,
 ) -> Result<(), CliError> {
-    errors.extend(archive.damaged_heads());
+    errors.extend(archive.damaged_heads()?);
     let findings: Vec<_> = archive
         .head
         .bases()
@@ -89,8 +91,13 @@ pub(super) fn verify(root: &Place, in_json: bool, output: &mut dyn Write) -> Res
 
     match &mut archive {
         Some(archive) => check_archive(&directory, archive, &mut errors)?,
-        None if errors.is_empty() => drop(directory.finished(None)?),
+        None if errors.is_empty() && intact.iter().all(|it| !it.is_finished) => {
+            return Err(directory.has_none());
+        }
         None => {}
+    }
+    if intact.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) {
+        warn(&format!("{root} has backups of several clusters; --list shows whose each one is"));
     }
     if !errors.is_empty() {
         errors.dedup();

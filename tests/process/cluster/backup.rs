@@ -319,7 +319,8 @@ fn a_second_restore_brings_changes_of_the_metadata() {
     run_all(&old, &["user add ann --role writer", "user add bob --role writer", "search index create books"]);
     run_all(&old, &["kv props b r=1", "set log.level warn"]);
     assert_eq!(old.ask("POST", "/solr/books/update", BOOKS).status, 200);
-    assert!(!copy().contains("warning"));
+    let said = copy();
+    assert!(said.matches("warning").count() == 1 && said.contains("ann, bob. Any user"), "{said}");
 
     run_all(&old, &["user remove ann", "user token bob", "kv props b r=3", "unset log.level"]);
     run(&new, &["user", "remove", "bob"]);

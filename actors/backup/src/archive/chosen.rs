@@ -1,5 +1,6 @@
 //! Finds the state that `--number` or `--at` chooses.
 
+use super::super::catalog::Catalog;
 use super::super::files::{Directory, Manifest};
 use super::super::storage::{Place, is_unavailable};
 use super::super::times::time;
@@ -36,13 +37,18 @@ impl Archive {
             let base = span.bases.iter().rfind(|base| (base.from()..=span.reach.until()).contains(&at))?;
             Some(Point { base: base.clone(), at_ms: at.ms, is_chosen: true, is_final: false, ..span.last()? })
         };
-        let point = self.head.spans().rev().find_map(within).ok_or_else(|| self.uncovered())?;
+        let mut point = self.head.spans().rev().find_map(within).ok_or_else(|| self.uncovered())?;
 
         // The cut of the last step that has ended before the chosen time.
         let mut earlier_cut = point.base.cut;
         for segment in self.segments(point.base.segment..point.end_segment) {
             let segment = segment.map_err(|error| self.with_advice(directory, &point, error))?;
             let reach = segment.reach;
+            if at.is_none_or(|at| reach.ended() <= at) {
+                point.accounts_segment = segment.accounts_segment;
+                point.accounts_until_ms =
+                    at.map_or(self.head.accounts_until_ms, |_| segment.accounts_until_ms);
+            }
             let Some(at) = at else { continue };
 
             if reach.ended() <= at {
@@ -136,7 +142,11 @@ impl Chosen {
             (None, None) => Archive::open(root)?,
         };
         let Some(archive) = archive else {
-            return Ok(Self { manifest: directory.finished(number)?, directory, later: None });
+            let manifest = match number {
+                Some(number) => directory.finished(number)?,
+                None => Catalog::read(&directory)?.newest(&directory)?,
+            };
+            return Ok(Self { manifest, directory, later: None });
         };
 
         let mut point = archive.point(&directory, at_ms)?;

@@ -52,6 +52,11 @@ pub(crate) struct Head {
     /// The hosts and ports of the nodes that the service asks.
     #[serde(default)]
     pub(crate) sources: Vec<String>,
+    /// The last segment that has the users and settings.
+    pub(crate) accounts_segment: Option<u64>,
+    /// When a node has last confirmed that they have not changed since.
+    #[serde(default)]
+    pub(crate) accounts_until_ms: u64,
 }
 
 /// Identifies a history: the checksum of a segment covers that of the segment before it.
@@ -134,6 +139,10 @@ pub(crate) struct Point {
     /// Whether the operator has named that time.
     pub(crate) is_chosen: bool,
     pub(crate) is_final: bool,
+    /// The segment with the users and settings of that time, as far as [`super::Archive::point`] has found it.
+    pub(crate) accounts_segment: Option<u64>,
+    /// Until when they were known to be unchanged. That is earlier than `at_ms` if the service was down then.
+    pub(crate) accounts_until_ms: u64,
 }
 
 impl Reach {
@@ -167,6 +176,8 @@ impl Span {
             at_ms: self.reach.until_ms,
             is_chosen: false,
             is_final: self.is_final,
+            accounts_segment: None,
+            accounts_until_ms: 0,
         })
     }
 

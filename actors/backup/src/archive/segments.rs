@@ -8,12 +8,15 @@ use ringwork_cluster::backup::rows;
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
 use ringwork_server::command::client::CliError;
 use ringwork_server::operate::backup::protocol::encode;
+use ringwork_server::operate::backup::routes::Entry;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::ops::Range;
 
 pub(super) const SEGMENTS_IN_A_FOLDER: u64 = 1000;
 const CHECKSUM_BYTES: usize = 64;
+/// The key of the optional second row, which earlier releases skip.
+const ACCOUNTS: &[u8] = b"accounts";
 
 /// A bucket is asked for about so much at once, so that a day of segments does not wait for each round trip.
 const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
@@ -26,6 +29,9 @@ struct Header {
     reach: Reach,
     writer: Option<String>,
     previous: Option<Link>,
+    accounts_segment: Option<u64>,
+    #[serde(default)]
+    accounts_until_ms: u64,
 }
 
 pub(crate) struct Segment {
@@ -33,8 +39,13 @@ pub(crate) struct Segment {
     /// How far the archive reached with it.
     pub(crate) reach: Reach,
     pub(crate) link: Link,
+    /// The last segment up to this one that has the users and settings.
+    pub(crate) accounts_segment: Option<u64>,
+    /// Until when they were known to be unchanged.
+    pub(crate) accounts_until_ms: u64,
     previous: Option<Link>,
     compressed: Bytes,
+    compressed_accounts: Option<Bytes>,
 }
 
 /// The rows of a segment that have some cuts. A row without a value is removed.
@@ -45,16 +56,27 @@ pub(crate) struct Changes {
     pub(crate) has_later: bool,
 }
 
+fn decompress(compressed: &[u8]) -> Option<Bytes> {
+    let sized = lz4_flex::block::uncompressed_size(compressed).ok();
+    let (plain_bytes, block) = sized.filter(|(plain_bytes, _)| *plain_bytes <= MESSAGE_BYTES_MAX)?;
+    lz4_flex::block::decompress(block, plain_bytes).ok().map(Bytes::from)
+}
+
 impl Segment {
+    /// All users and settings of the cluster, for a segment that has them.
+    pub(crate) fn accounts(&self) -> Result<Vec<Entry>, CliError> {
+        let text = self.compressed_accounts.as_deref().and_then(decompress);
+        text.and_then(|text| serde_json::from_slice(&text).ok())
+            .ok_or_else(|| CliError::Failed(format!("the users in segment {} cannot be read", self.number)))
+    }
+
     pub(crate) fn changes(&self, cuts: &Range<u64>) -> Result<Changes, CliError> {
         self.decode(cuts)
             .ok_or_else(|| CliError::Failed(format!("the rows of segment {} cannot be read", self.number)))
     }
 
     fn decode(&self, cuts: &Range<u64>) -> Option<Changes> {
-        let sized = lz4_flex::block::uncompressed_size(&self.compressed).ok();
-        let (plain_bytes, block) = sized.filter(|(plain_bytes, _)| *plain_bytes <= MESSAGE_BYTES_MAX)?;
-        let mut rest = Bytes::from(lz4_flex::block::decompress(block, plain_bytes).ok()?);
+        let mut rest = decompress(&self.compressed)?;
 
         let mut found = Changes::default();
         while !rest.is_empty() {
@@ -133,19 +155,31 @@ impl Archive {
     }
 
     /// `changes` are rows whose keys are cuts, and whose values are rows of a backup.
-    pub(crate) fn append(&mut self, changes: &[u8]) -> Result<(), CliError> {
+    pub(crate) fn append(&mut self, changes: &[u8], accounts: Option<&[Entry]>) -> Result<(), CliError> {
         let number = self.head.span.next_segment;
         let writer = self.head.writer_of(number).map(|writer| writer.name.clone());
-        let header = Header { reach: self.head.span.reach, writer, previous: self.head.last_link.clone() };
+        let accounts_segment = accounts.map(|_| number).or(self.head.accounts_segment);
+        let header = Header {
+            reach: self.head.span.reach,
+            writer,
+            previous: self.head.last_link.clone(),
+            accounts_segment,
+            accounts_until_ms: self.head.accounts_until_ms,
+        };
 
         let mut content = Vec::new();
         rows::put(&mut content, &encode(&header), &lz4_flex::block::compress_prepend_size(changes));
+        if let Some(accounts) = accounts {
+            rows::put(&mut content, ACCOUNTS, &lz4_flex::block::compress_prepend_size(&encode(&accounts)));
+        }
+
         let link = self.link_of(number, &content);
         content.extend(link.checksum.bytes());
         self.file_of(number).write(content)?;
 
         self.head.span.next_segment += 1;
         self.head.last_link = Some(link);
+        self.head.accounts_segment = accounts_segment;
         Ok(())
     }
 
@@ -165,9 +199,20 @@ impl Archive {
         let (header, compressed) =
             row.ok_or_else(|| damaged(&self.file_of(number), "it does not have its checksum"))?;
 
-        let Header { reach, writer, previous } =
+        let Header { reach, writer, previous, accounts_segment, accounts_until_ms } =
             serde_json::from_slice(&header).map_err(|error| damaged(&self.file_of(number), error))?;
-        let segment = Segment { number, reach, link, previous, compressed };
+        let compressed_accounts =
+            rows::take(&mut content).filter(|(key, _)| key == ACCOUNTS).map(|(_, value)| value);
+        let segment = Segment {
+            number,
+            reach,
+            link,
+            accounts_segment,
+            accounts_until_ms,
+            previous,
+            compressed,
+            compressed_accounts,
+        };
 
         let is_of_other_writer =
             self.head.writer_of(number).is_some_and(|own| Some(&own.name) != writer.as_ref());

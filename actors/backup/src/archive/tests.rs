@@ -128,7 +128,7 @@ impl World {
         self.archive
             .head
             .advance(ArchiveCursor { complete_cut: cut + 1, ..ArchiveCursor::default() }, &reading);
-        self.archive.append(&changes).unwrap();
+        self.archive.append(&changes, None).unwrap();
         self.archive.save().unwrap();
     }
 
@@ -269,6 +269,33 @@ proptest! {
 }
 
 #[test]
+fn another_cluster_does_not_take_an_archive_over() {
+    let world = World::new();
+    let other = Head { cluster: "other".into(), ..Head::default() };
+    assert!(Archive::take_over(&world.root(), other).is_err());
+}
+
+#[test]
+fn pruning_spares_a_backup_under_way_and_those_of_other_clusters() {
+    let mut world = World::new();
+    world.run(&[Event::FullBackup, Event::FullBackup, Event::Step]);
+    let directory = Directory::open(&world.root()).unwrap();
+    directory.save(&Manifest { cluster: "other".into(), ..directory.manifest(1).unwrap() }).unwrap();
+
+    // The head has no base yet, and the third backup is about to become one.
+    world.archive.head.span.bases.clear();
+    world.archive.head.last_backup = 3;
+    directory.save(&Manifest { is_finished: false, ..directory.manifest(2).unwrap() }).unwrap();
+    world.archive.remove_unused(&directory, 3).unwrap();
+    assert_eq!(directory.numbers().unwrap(), [1, 3]);
+    assert!(world.archive.segment(0).is_ok());
+
+    world.archive.remove_unused(&directory, 4).unwrap();
+    assert_eq!(directory.numbers().unwrap(), [1]);
+    assert!(world.archive.segment(0).is_err());
+}
+
+#[test]
 fn a_reader_notices_that_the_archive_goes_on_from_an_older_copy() {
     let mut world = World::new();
     world.run(&[Event::Step, Event::Step]);
@@ -345,6 +372,6 @@ fn the_later_head_counts_after_copies_between_a_bucket_and_a_directory() {
     assert_eq!(last_segment(&world), 3);
 
     world.restart();
-    world.archive.remove_moved_heads().unwrap();
+    world.archive.remove_old_heads().unwrap();
     assert!(!bucket_head.exists() && last_segment(&world) == 4);
 }

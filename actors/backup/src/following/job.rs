@@ -2,9 +2,14 @@
 
 use ringwork_platform::spawner::start_thread;
 use ringwork_server::command::client::CliError;
+use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 pub(super) struct Job<T>(oneshot::Receiver<Result<T, CliError>>);
+
+fn panicked() -> CliError {
+    CliError::Failed("its thread has panicked".to_owned())
+}
 
 impl<T: Send + 'static> Job<T> {
     pub(super) fn start(
@@ -22,8 +27,13 @@ impl<T: Send + 'static> Job<T> {
         match self.0.try_recv() {
             Ok(result) => Some(result),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Closed) => Some(Err(CliError::Failed("its thread has panicked".to_owned()))),
+            Err(TryRecvError::Closed) => Some(Err(panicked())),
         }
+    }
+
+    /// The same after a wait for its end.
+    pub(super) async fn result_within(&mut self, patience: Duration) -> Option<Result<T, CliError>> {
+        Some(tokio::time::timeout(patience, &mut self.0).await.ok()?.unwrap_or_else(|_| Err(panicked())))
     }
 
     pub(super) async fn ended(self) {

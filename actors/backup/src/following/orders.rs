@@ -15,6 +15,11 @@ use std::time::Duration;
 /// A service that has stored no head for its interval and this time counts as ended.
 const TAKEN_OVER_AFTER: Duration = Duration::from_secs(3);
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(15);
+const CLUSTER_NAMED_WITHIN: Duration = Duration::from_secs(5);
+
+fn of_other_cluster(root: &Place) -> CliError {
+    root.unusable("it is the archive of another cluster; name its source with --node")
+}
 
 /// Waits for the next head. Returns whether one has come.
 async fn advances(archive: &mut Archive, margin: Duration) -> Result<bool, CliError> {
@@ -42,8 +47,30 @@ pub(super) async fn require_no_writer(root: &Place, archive: &mut Archive) -> Re
     Ok(())
 }
 
+/// A request needs no node. But a cluster that names this place by mistake must not believe that it has a backup.
+async fn refuse_other_cluster(
+    root: &Place,
+    archive: &Archive,
+    arguments: &BackupArguments,
+) -> Result<(), CliError> {
+    let own = &archive.head.cluster;
+    for client in Nodes::new(&arguments.node.node, false)?.all() {
+        if let Ok(Ok(found)) = tokio::time::timeout(CLUSTER_NAMED_WITHIN, contents(&client)).await {
+            return if found.cluster == *own { Ok(()) } else { Err(of_other_cluster(root)) };
+        }
+    }
+
+    warn(&format!("no node has said whether this is its archive; the backup is of the cluster {own}"));
+    Ok(())
+}
+
 /// Asks the service for a full backup, and waits for that as long as the service makes progress.
-pub(crate) async fn request_full(root: &Place, mut archive: Archive) -> Result<Manifest, CliError> {
+pub(crate) async fn request_full(
+    root: &Place,
+    mut archive: Archive,
+    arguments: &BackupArguments,
+) -> Result<Manifest, CliError> {
+    refuse_other_cluster(root, &archive, arguments).await?;
     if archive.head.interval_ms.is_none() {
         return Err(root.unusable("its service is of an earlier release; restart that with this program"));
     }
@@ -88,7 +115,7 @@ pub(crate) async fn stop(
     // An archive must be stopped also when its files are lost.
     match Archive::require(root) {
         Ok(archive) if archive.head.cluster != cluster.cluster => {
-            return Err(root.unusable("it is the archive of another cluster; name its source with --node"));
+            return Err(of_other_cluster(root));
         }
         Ok(mut archive) => require_no_writer(root, &mut archive).await?,
         Err(error) if is_unavailable(&error) => return Err(error),

@@ -59,6 +59,8 @@ impl Standby<'_> {
                 }
             }
 
+            self.has_caught_up = true;
+            self.progress = Progress::new();
             caught_up.get_or_insert_with(Progress::new);
             tokio::time::sleep(self.archive.poll_interval()).await;
         }

@@ -1,6 +1,6 @@
 //! Backups in a directory.
 
-use super::{Listed, READ_BYTES_MAX, Storage, Upload};
+use super::{Listed, READ_BYTES_MAX, Storage, Upload, Written};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -57,7 +57,7 @@ impl Storage for Disk {
         Ok(Box::new(File::open(path)?))
     }
 
-    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<()> {
+    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<Written> {
         // Only the last folder is created, so nothing is written in place of a volume that was unmounted.
         let folder = parent(path);
         if !folder.exists() {
@@ -71,7 +71,8 @@ impl Storage for Disk {
         file.sync_all()?;
 
         fs::rename(new, path)?;
-        File::open(folder)?.sync_all()
+        File::open(folder)?.sync_all()?;
+        Ok(Written::Once)
     }
 
     fn upload(&self, path: &Path) -> io::Result<Box<dyn Upload>> {

@@ -3,99 +3,62 @@
 //!
 //! The commands read and write files without `await`, so the requests run on a thread of their own.
 
+mod settings;
+mod transport;
+
 use super::super::warn;
-use super::{Listed, READ_BYTES_MAX, Storage, UNAVAILABLE, Upload};
+use super::{DENIED, Listed, READ_BYTES_MAX, Storage, UNAVAILABLE, Upload, Written};
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path as Key;
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, PutPayloadMut,
-    RetryConfig,
+    BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut, RetryConfig,
 };
+use ringwork_platform::locks::locked;
 use ringwork_platform::spawner::start_thread;
 use ringwork_platform::time::Clock;
-use std::error::Error;
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use transport::{ATTEMPTS, Attempts, innermost_cause};
 
 const RETRIED_FOR: Duration = Duration::from_secs(120);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The library does not retry all answers that are cut off.
 const ATTEMPTS_MAX: usize = 3;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// A reader has one such piece in memory, and a restore has a reader for each incremental backup.
 const RANGE_BYTES: u64 = 4 * 1024 * 1024;
 const UPLOAD_BLOCK_BYTES: usize = 256 * 1024;
+/// So many deletions share one deadline.
+const DELETED_AT_A_TIME: usize = 200;
 
 #[derive(Clone)]
 pub(super) struct Bucket {
     store: AmazonS3,
+    /// A bucket with Object Lock takes only uploads with a checksum, and some other servers take none with it.
+    store_with_checksums: AmazonS3,
+    needs_checksums: Arc<AtomicBool>,
     runtime: Handle,
     /// For messages.
     endpoint: String,
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-}
-
-/// Reads the `AWS_*` variables. Empty ones count as unset, and a line end from a file of secrets is dropped.
-fn configured(endpoint: Option<&str>) -> Result<AmazonS3Builder, String> {
-    if variable("AWS_TIMEOUT").is_some_and(|text| humantime::parse_duration(&text).is_err()) {
-        return Err("AWS_TIMEOUT must be a duration such as 60s".to_owned());
-    }
-
-    let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
-    let mut options = ClientOptions::new().with_timeout(ANSWER_TIMEOUT).with_allow_http(is_plain);
-    if let Some(path) = variable("AWS_CA_BUNDLE") {
-        let text = std::fs::read(&path).map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
-        let certificates = Certificate::from_pem_bundle(&text).ok().filter(|all| !all.is_empty());
-        let certificates =
-            certificates.ok_or_else(|| format!("AWS_CA_BUNDLE: {path} has no certificate in PEM"))?;
-        options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
-    }
-
-    let mut builder = AmazonS3Builder::new().with_client_options(options);
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for name in names.filter(|name| name.starts_with("AWS_")) {
-        let Some((setting, value)) = name.to_ascii_lowercase().parse().ok().zip(variable(&name)) else {
-            continue;
-        };
-        if value.chars().any(char::is_control) {
-            return Err(format!("{name} has a line break or another control character"));
-        }
-        builder = builder.with_config(setting, value);
-    }
-    Ok(builder)
-}
-
-fn is_plain_name(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-_".contains(letter))
-}
-
-fn is_http_url(text: &str) -> bool {
-    text.parse::<awc::http::Uri>().is_ok()
-        && reqwest::Url::parse(text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
-}
-
-/// Without keys or a token file, the library would ask the metadata service.
-fn has_credentials(builder: &AmazonS3Builder) -> bool {
-    let has = |setting| builder.get_config_value(&setting).is_some();
-    has(Setting::AccessKeyId) && has(Setting::SecretAccessKey)
-        || has(Setting::WebIdentityTokenFile) && has(Setting::RoleArn)
+/// A request that is under way.
+struct Started<T> {
+    result: Receiver<io::Result<T>>,
+    attempts: Arc<Mutex<Attempts>>,
 }
 
 fn io_error(error: object_store::Error) -> io::Error {
-    // The innermost cause says whether it was the name, the connection or the certificate.
     let mut text = error.to_string();
-    let cause =
-        std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
-    if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
+    let cause = innermost_cause(&error);
+    if !text.contains(&cause) {
         text = format!("{text}: {cause}");
     }
 
@@ -118,42 +81,24 @@ fn key_of(path: &Path) -> io::Result<Key> {
 
 impl Bucket {
     pub(super) fn connect(name: &str, prefix: &str, asks_metadata_service: bool) -> Result<Self, String> {
-        if !is_plain_name(name) || Key::parse(prefix).is_err() {
+        if !settings::is_plain_name(name) || Key::parse(prefix).is_err() {
             return Err("write s3://BUCKET/PREFIX, without empty parts, '.' or '..'".to_owned());
-        }
-        let endpoint =
-            ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(variable);
-        if endpoint.as_deref().is_some_and(|url| !is_http_url(url)) {
-            return Err("AWS_ENDPOINT_URL must be a URL such as https://s3.example.com".to_owned());
         }
 
         // A provider that the program has installed stays.
-        let _ = std::sync::Arc::unwrap_or_clone(ringwork_net::certificates::provider()).install_default();
-        let builder = configured(endpoint.as_deref())?;
-        if builder.get_config_value(&Setting::Region).is_some_and(|region| !is_plain_name(&region)) {
-            return Err("AWS_REGION must be a name such as eu-central-1".to_owned());
-        }
-        match (has_credentials(&builder), asks_metadata_service) {
-            (false, false) => {
-                return Err(
-                    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add --instance-credentials to use \
-                            the role of this machine. Profiles in ~/.aws are not read"
-                        .to_owned(),
-                );
-            }
-            (true, true) => {
-                return Err("give either credentials in AWS_* variables or --instance-credentials".to_owned());
-            }
-            _ => {}
-        }
+        let _ = Arc::unwrap_or_clone(ringwork_net::certificates::provider()).install_default();
+        let (builder, endpoint) = settings::read(asks_metadata_service)?;
 
         let backoff = BackoffConfig { max_backoff: BACKOFF_MAX, ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: 1000, retry_timeout: RETRIED_FOR };
-        let store = builder
-            .with_bucket_name(name)
-            .with_retry(retry)
-            .build()
-            .map_err(|error| io_error(error).to_string())?;
+        let builder =
+            builder.with_bucket_name(name).with_retry(retry).with_http_connector(transport::Connector);
+        let build = |builder: AmazonS3Builder| builder.build().map_err(|error| io_error(error).to_string());
+
+        let store = build(builder.clone())?;
+        let credentials = store.credentials().clone();
+        let store_with_checksums =
+            build(builder.with_credentials(credentials).with_checksum_algorithm(Checksum::SHA256))?;
 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -162,7 +107,7 @@ impl Bucket {
         let handle = runtime.handle().clone();
         start_thread("s3", move || runtime.block_on(std::future::pending()))
             .map_err(|error| error.to_string())?;
-        Ok(Self { store, runtime: handle, endpoint: endpoint.unwrap_or_else(|| "Amazon S3".to_owned()) })
+        Ok(Self { store, store_with_checksums, needs_checksums: Arc::default(), runtime: handle, endpoint })
     }
 
     /// Sends a request that is safe to repeat.
@@ -170,15 +115,17 @@ impl Bucket {
         &self,
         path: &Path,
         request: impl Fn(AmazonS3, Key) -> F + Send + 'static,
-    ) -> io::Result<Receiver<io::Result<T>>>
+    ) -> io::Result<Started<T>>
     where
         F: Future<Output = object_store::Result<T>> + Send,
     {
-        let store = self.store.clone();
+        let store = if self.needs_checksums.load(Relaxed) { &self.store_with_checksums } else { &self.store };
+        let store = store.clone();
         let key = key_of(path)?;
-        let (sender, receiver) = mpsc::sync_channel(1);
+        let (sender, result) = mpsc::sync_channel(1);
+        let attempts = Arc::<Mutex<Attempts>>::default();
 
-        self.runtime.spawn(async move {
+        self.runtime.spawn(ATTEMPTS.scope(attempts.clone(), async move {
             let clock = Clock::system();
             let deadline = clock.moment() + RETRIED_FOR;
             for attempt in 1..=ATTEMPTS_MAX {
@@ -188,29 +135,61 @@ impl Bucket {
                     result => return drop(sender.send(result.map_err(io_error))),
                 }
             }
-        });
-        Ok(receiver)
+        }));
+        Ok(Started { result, attempts })
     }
 
     /// The request has the deadline.
-    fn wait<T>(&self, started: io::Result<Receiver<io::Result<T>>>) -> io::Result<T> {
-        let receiver = started?;
+    fn wait<T>(&self, started: &Started<T>) -> io::Result<T> {
         loop {
-            match receiver.recv_timeout(WARN_EVERY) {
+            match started.result.recv_timeout(WARN_EVERY) {
+                Ok(Err(error)) if error.kind() == UNAVAILABLE && locked(&started.attempts).is_denied => {
+                    return Err(io::Error::new(DENIED, error));
+                }
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Timeout) => {
-                    warn(&format!("{} is slow or unavailable; still trying", self.endpoint))
+                    let failure = locked(&started.attempts).failure.clone();
+                    let cause = failure.unwrap_or_else(|| "it has not answered yet".to_owned());
+                    warn(&format!("{} is slow or unavailable: {cause}; still trying", self.endpoint))
                 }
                 Err(error) => return Err(io::Error::new(UNAVAILABLE, error)),
             }
         }
     }
 
-    fn put(&self, path: &Path, payload: object_store::PutPayload) -> io::Result<()> {
-        self.wait(self.start(path, move |store, key| {
-            let payload = payload.clone();
-            async move { store.put(&key, payload).await.map(drop) }
-        }))
+    fn ask<T: Send + 'static, F>(
+        &self,
+        path: &Path,
+        request: impl Fn(AmazonS3, Key) -> F + Send + 'static,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send,
+    {
+        self.wait(&self.start(path, request)?)
+    }
+
+    fn put(&self, path: &Path, payload: PutPayload) -> io::Result<Written> {
+        let has_checksum = self.needs_checksums.load(Relaxed);
+        let content = payload.clone();
+        let started = self.start(path, move |store, key| {
+            let content = content.clone();
+            async move { store.put(&key, content).await.map(drop) }
+        })?;
+
+        let result = self.wait(&started);
+        let attempts = std::mem::take(&mut *locked(&started.attempts));
+        if result.is_err() && attempts.may_lack_checksum && !has_checksum {
+            self.needs_checksums.store(true, Relaxed);
+            return self.put(path, payload).map(|_| Written::MayArriveAgain);
+        }
+        result.map(|()| if attempts.failure.is_some() { Written::MayArriveAgain } else { Written::Once })
+    }
+
+    fn remove(&self, keys: &[Key]) -> io::Result<()> {
+        keys.chunks(DELETED_AT_A_TIME).try_for_each(|some| {
+            let some = some.to_vec();
+            self.ask(Path::new(""), move |store, _| delete(store, some.clone()))
+        })
     }
 }
 
@@ -224,7 +203,7 @@ impl Storage for Bucket {
         let started = Vec::from_iter(paths.iter().map(|path| self.start(path, get)));
         started
             .into_iter()
-            .map(|one| self.wait(one)?.ok_or_else(|| io::Error::other("it is too large")))
+            .map(|one| self.wait(&one?)?.ok_or_else(|| io::Error::other("it is too large")))
             .collect()
     }
 
@@ -239,7 +218,7 @@ impl Storage for Bucket {
         Ok(Box::new(download))
     }
 
-    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<()> {
+    fn write(&self, path: &Path, bytes: Bytes) -> io::Result<Written> {
         self.put(path, bytes.into())
     }
 
@@ -250,7 +229,7 @@ impl Storage for Bucket {
 
     fn list(&self, folder: &Path) -> io::Result<Vec<Listed>> {
         let found = self
-            .wait(self.start(folder, |store, key| async move { store.list_with_delimiter(Some(&key)).await }))
+            .ask(folder, |store, key| async move { store.list_with_delimiter(Some(&key)).await })
             .map_err(|error| match error.kind() {
                 // An empty prefix has an empty listing.
                 ErrorKind::NotFound => {
@@ -268,17 +247,14 @@ impl Storage for Bucket {
     }
 
     fn remove_files(&self, paths: &[PathBuf]) -> io::Result<()> {
-        let Some(first) = paths.first() else { return Ok(()) };
-        let keys: Vec<Key> = paths.iter().map(|path| key_of(path)).collect::<io::Result<_>>()?;
-
-        self.wait(self.start(first, move |store, _| delete(store, keys.clone())))
+        self.remove(&paths.iter().map(|path| key_of(path)).collect::<io::Result<Vec<_>>>()?)
     }
 
     fn remove_folder(&self, folder: &Path) -> io::Result<()> {
-        self.wait(self.start(folder, |store, key| async move {
-            let keys = store.list(Some(&key)).map_ok(|object| object.location).try_collect().await?;
-            delete(store, keys).await
-        }))
+        let keys: Vec<Key> = self.ask(folder, |store, key| async move {
+            store.list(Some(&key)).map_ok(|object| object.location).try_collect().await
+        })?;
+        self.remove(&keys)
     }
 }
 
@@ -308,11 +284,10 @@ impl Download {
         let end = self.unread.end.min(start + RANGE_BYTES);
         self.piece = Bytes::new();
 
-        let (size_bytes, piece) =
-            self.bucket.wait(self.bucket.start(&self.path, move |store, key| async move {
-                let found = store.get_opts(&key, GetOptions::new().with_range(Some(start..end))).await?;
-                Ok((found.meta.size, found.bytes().await?))
-            }))?;
+        let (size_bytes, piece) = self.bucket.ask(&self.path, move |store, key| async move {
+            let found = store.get_opts(&key, GetOptions::new().with_range(Some(start..end))).await?;
+            Ok((found.meta.size, found.bytes().await?))
+        })?;
 
         self.unread = start + piece.len() as u64..size_bytes;
         self.piece = piece;
@@ -349,6 +324,6 @@ impl Write for BufferedUpload {
 
 impl Upload for BufferedUpload {
     fn finish(self: Box<Self>) -> io::Result<()> {
-        self.bucket.put(&self.path, self.content.freeze())
+        self.bucket.put(&self.path, self.content.freeze()).map(drop)
     }
 }

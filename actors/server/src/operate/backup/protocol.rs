@@ -90,6 +90,16 @@ pub struct StepTime {
     pub took_ms: u64,
 }
 
+/// What a node reports with each step of an archive.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct StepReport {
+    /// Earlier releases send only these fields.
+    #[serde(flatten)]
+    pub time: StepTime,
+    /// It changes with the users and settings.
+    pub accounts_digest: Option<u64>,
+}
+
 /// Claims a standby, or records its progress.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -1,0 +1,117 @@
+//! The users and settings of a cluster: how an archive follows them, and which of them a restore gets. The definitions
+//! of modules are not among them, because those have to fit the items of their full backup.
+
+use super::archive::Chosen;
+use super::entries::{is_definition, is_removed_account};
+use super::nodes::contents;
+use super::times::time;
+use super::warn;
+use ringwork_core::internal::advice::PROGRAM;
+use ringwork_server::command::client::{CliError, NodeClient, printable};
+use ringwork_server::operate::backup::ACCOUNTS;
+use ringwork_server::operate::backup::routes::{Contents, Entry};
+use std::time::Duration;
+
+const READ_WITHIN: Duration = Duration::from_secs(3);
+const NAMES_SHOWN_MAX: usize = 10;
+
+/// Reads them when a step has reported a change, and keeps them until a segment has them. Each read is a line in the
+/// audit log, so they are not polled.
+#[derive(Default)]
+pub(super) struct FollowedAccounts {
+    reported_digest: Option<u64>,
+    read_digest: Option<u64>,
+    entries: Option<Vec<Entry>>,
+    is_archived: bool,
+    is_failing: bool,
+}
+
+impl FollowedAccounts {
+    /// Nodes of earlier releases report none.
+    pub(super) fn note_digest(&mut self, digest: Option<u64>) {
+        self.reported_digest = digest;
+    }
+
+    /// Whether the archive has them as they were at the last step.
+    pub(super) fn are_archived(&self) -> bool {
+        self.is_archived && self.reported_digest.is_some() && self.reported_digest == self.read_digest
+    }
+
+    /// To be called before a step, so that a segment has no later entries than its time. The changes of entities go on
+    /// if this fails.
+    pub(super) async fn read_if_changed(&mut self, client: &NodeClient, cluster: &str) {
+        if self.reported_digest.is_none() || self.reported_digest == self.read_digest {
+            return;
+        }
+
+        let answer = tokio::time::timeout(READ_WITHIN, contents(client)).await;
+        let late = |_| Err(CliError::Failed(format!("{} does not answer", client.url())));
+        let mut entries = match answer.unwrap_or_else(late) {
+            Ok(found) if found.cluster == cluster => found.metadata,
+            // The step refuses that node.
+            Ok(_) => return,
+            Err(error) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    warn(&format!("users and settings cannot be read, which is tried again: {error}"));
+                }
+                return;
+            }
+        };
+
+        entries.retain(|entry| !is_definition(entry));
+        self.is_archived &= self.entries.as_ref() == Some(&entries);
+        self.entries = Some(entries);
+        self.read_digest = self.reported_digest;
+        self.is_failing = false;
+    }
+
+    /// The entries, unless a segment has them. The caller has to store them.
+    pub(super) fn take_unarchived(&mut self) -> Option<Vec<Entry>> {
+        let was_archived = std::mem::replace(&mut self.is_archived, true);
+        self.entries.as_ref().filter(|_| !was_archived).cloned()
+    }
+}
+
+impl Chosen {
+    /// The metadata of the backup, with the users and settings of the chosen time if the archive has those.
+    pub(super) fn metadata(&self) -> Result<Vec<Entry>, CliError> {
+        let mut entries = self.directory.metadata(&self.manifest)?;
+
+        // The backup has what an earlier segment has, which may have expired.
+        if let Some((archive, point)) = &self.later
+            && let Some(number) = point.accounts_segment.filter(|number| *number >= point.base.segment)
+        {
+            entries.retain(is_definition);
+            entries.extend(archive.segment(number)?.accounts()?);
+        }
+        Ok(entries)
+    }
+
+    /// The time until which all changes of users are known.
+    fn time_of_users(&self) -> String {
+        let archived_until = self.later.as_ref().map(|(_, point)| time(point.accounts_until_ms));
+
+        // Times in this form sort as text.
+        archived_until.unwrap_or_default().max(self.manifest.begun.clone())
+    }
+
+    /// Names the users and roles that a restore adds, although they may have been removed or changed since.
+    pub(super) fn warn_of_outdated_users(&self, written: &[&Entry], cluster: &Contents) {
+        let is_added = |entry: &&&Entry| {
+            entry.namespace == ACCOUNTS && !is_removed_account(entry) && !cluster.metadata.contains(entry)
+        };
+        let names = Vec::from_iter(written.iter().filter(is_added).map(|entry| entry.key.as_str()));
+        if names.is_empty() {
+            return;
+        }
+
+        let at = self.time_of_users();
+        let (shown, others) = names.split_at(names.len().min(NAMES_SHOWN_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        warn(&printable(&format!(
+            "these accounts return as they were at {at}: {}{more}. Any user, token or permission that was withdrawn \
+             since then is valid again; check them with '{PROGRAM} user list'",
+            shown.join(", ")
+        )));
+    }
+}
