@@ -169,6 +169,18 @@ def a_second_cluster_at_an_archive(place: Place) -> None:
     same(place.balances(staging), {"real": 500})
 
 
+def a_listing_beyond_its_limit(place: Place) -> None:
+    node = place.node(ann=5)
+    node.run("backup", f"{place.address}/z")
+    for number in range(200):
+        place.add(f"note{number}")
+
+    listing = ["backup", place.address, "--list"]
+    says(node, listing, "error: the search has ended after 200 entries", 1)
+    node.run("backup", f"{place.address}/a")
+    says(node, listing, "warning: the search has ended after 200 entries")
+
+
 def an_expired_base(place: Place) -> None:
     node = place.node(ann=5)
     for _ in range(2):
@@ -403,6 +415,7 @@ STORAGES: dict[str, type[Place]] = {"directory": Place, "bucket": Prefix}
 CASES: list[tuple[Callable[[Place], None], list[str]]] = [
     (two_clusters_in_one_place, ["directory", "bucket"]),
     (a_second_cluster_at_an_archive, ["directory", "bucket"]),
+    (a_listing_beyond_its_limit, ["directory", "bucket"]),
     (an_expired_base, ["directory", "bucket"]),
     (foreign_files_and_folder_markers, ["directory", "bucket"]),
     (a_restore_under_a_running_archive, ["directory", "bucket"]),

@@ -198,11 +198,16 @@ fn offers_below(root: &Place) -> Result<Vec<Offer>, CliError> {
         }
     }
 
-    if let Some(next) = waiting.front() {
-        warn(&format!(
-            "the search has ended after {FOLDERS_MAX} entries, before {next}; name a folder below {root}"
-        ));
+    let Some(next) = waiting.front() else { return Ok(offers) };
+    let limit = format!(
+        "the search has ended after {FOLDERS_MAX} entries, before {next}; name a folder below {root}"
+    );
+
+    // The rest may have backups, so the command must not say that there are none.
+    if offers.is_empty() {
+        return Err(CliError::Failed(limit));
     }
+    warn(&limit);
     Ok(offers)
 }
 
