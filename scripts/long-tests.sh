@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
-  for history in links readers deletions expiry subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done
+  for history in links archive readers deletions expiry subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done
   for history in undelete rollback; do scripts/sim.sh --seeds 100 --history "$history"; done
   scripts/sim.sh
   scripts/sim.sh --mutants
@@ -52,6 +52,7 @@ if [ $# -eq 0 ]; then
   tests/drills/search_changes.py "$release/ringwork" loading
   tests/drills/search_changes.py "$release/ringwork" leave
   tests/drills/expiry.py "$release/ringwork"
+  tests/drills/archive_cost.py "$release/ringwork" cpu memory
   tests/manual/event_source.py "$release/ringwork"
   (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
   tests/drills/method.py "$release/ledger"

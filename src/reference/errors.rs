@@ -189,6 +189,12 @@ pub(super) const REQUESTS: &[Row] = &[
     ),
     (
         "503",
+        &["restoring"],
+        "the cluster waits for a restore, or is being restored. Nothing was written",
+        "[run the restore](disaster-recovery.md#restore-a-lost-cluster), or run it again if it was interrupted",
+    ),
+    (
+        "503",
         &["starting"],
         "the node has not yet heard from the other members (3 s at most) and would treat them all as down. \
          Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` are served",

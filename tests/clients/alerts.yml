@@ -207,6 +207,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_archive_lag_seconds{job="well"}', values: 2x600}
+      - {series: 'ringwork_archive_lag_seconds{job="ill"}', values: 70x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkArchiveLags", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_entity_standby_lag_seconds{job="well"}', values: 2x600}
       - {series: 'ringwork_entity_standby_lag_seconds{job="ill"}', values: 70x600}
     promql_expr_test:

@@ -275,7 +275,9 @@ def start_service(service: Any, secrets: Any, image: Image, network: Network, ad
             source.chmod(like.st_mode)
         mounts[mount["target"]] = (source, not mount.get("read_only"))
 
-    container = Container(image, network, address, image.user, service.get("environment", {}), mounts, log)
+    # Compose leaves a variable without a value unset.
+    variables = {name: value for name, value in service.get("environment", {}).items() if value is not None}
+    container = Container(image, network, address, image.user, variables, mounts, log)
     container.start(service.get("entrypoint") or image.entrypoint + (service.get("command") or image.command))
     return container
 

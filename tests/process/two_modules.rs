@@ -1,5 +1,6 @@
 //! A node with a module of items and an actor module. Each keeps numbers under a key: POST adds one, GET reads them,
 //! and DELETE removes all. `POST /sums/KEY/report` starts an effect, which appends the key to the file `$REPORTS`.
+//! With the feature `entities` and the variable `HAS_ENTITIES`, it also has the entity `tallies`.
 
 use actix::{Actor, Context, Handler, Message};
 use actix_web::web::{Json, Path, ServiceConfig};
@@ -146,11 +147,42 @@ fn routes_of_lists(app: &mut ServiceConfig) {
     app.service(web::resource("/lists/{key}").post(add).get(show).delete(clear));
 }
 
+#[cfg(feature = "entities")]
+mod tallies {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    pub(super) struct Tally {
+        sum: u64,
+    }
+
+    #[ringwork::entity("tallies")]
+    impl Tally {
+        #[route]
+        fn add(&mut self, number: u64) {
+            self.sum += number;
+        }
+
+        #[route]
+        fn clear(&mut self) {
+            self.sum = 0;
+        }
+
+        #[route]
+        fn show(&self) -> u64 {
+            self.sum
+        }
+    }
+}
+
 fn main() -> std::process::ExitCode {
-    ringwork::program::run(
-        Modules::default()
-            .effect(report)
-            .items::<Sums>(routes_of_sums)
-            .actor(|_| Lists::default(), routes_of_lists),
-    )
+    let modules = Modules::default()
+        .effect(report)
+        .items::<Sums>(routes_of_sums)
+        .actor(|_| Lists::default(), routes_of_lists);
+
+    #[cfg(feature = "entities")]
+    let modules = match std::env::var_os("HAS_ENTITIES") {
+        Some(_) => ringwork::entities::HostEntities::entity::<tallies::Tally>(modules),
+        None => modules,
+    };
+    ringwork::program::run(modules)
 }

@@ -87,6 +87,7 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
         "cluster.automatic",
         "cluster.expected_nodes",
         "cluster.remove_after",
+        "cluster.await_restore",
         "security.secret",
         "security.host_names",
         "security.certificate_lifetime",

@@ -1,7 +1,8 @@
 //! The files of a continuous backup. They lie in `archive` beside its full backups, the *bases*.
 //!
-//! Each numbered *segment* has the next changes of a module, each with its *cut*: the changes below a cut are a
-//! consistent state. The *head* is replaced after each segment, and names only files that are durable.
+//! Each numbered *segment* has the next changes. Those of entities have a *cut*: the changes below a cut are a
+//! consistent state. The modules that merge have the items that changed, which a restore merges with those of a base.
+//! The *head* is replaced after each segment, and names only files that are durable.
 //!
 //! Reading order: `clock`, `head`, `control`, this file, `segments`, `inspection`, `chosen`.
 
@@ -16,13 +17,14 @@ mod tests;
 
 pub(super) use chosen::Chosen;
 pub(super) use control::Control;
-pub(super) use head::{Base, Head, Link, Point, Reach, Span};
-pub(super) use segments::Segment;
+pub(super) use head::{Base, Head, Known, Link, Point, Reach, Span};
+pub(super) use segments::{Contribution, Segment};
 
 use super::files::{Directory, Manifest, sha256};
 use super::storage::{Place, Written, is_unavailable};
 use super::warn;
 use head::Writer;
+use ringwork_cluster::context::archive::ArchivePosition;
 use ringwork_server::command::client::CliError;
 use segments::SEGMENTS_IN_A_FOLDER;
 use serde::{Deserialize, Serialize};
@@ -141,14 +143,23 @@ impl Archive {
         Self::open(root)?.ok_or_else(|| root.unusable("it has no archive; 'backup DIR --follow' writes one"))
     }
 
-    /// Opens the archive for a new writer, or begins one with this head. On a disk, the caller has the lock.
-    pub(super) fn take_over(root: &Place, first_head: Head) -> Result<Self, CliError> {
+    /// Opens the archive for a new writer, or begins one with this head. On a disk, the caller has the lock. The archive
+    /// of another cluster is continued only if it is still at the position `inherited`.
+    pub(super) fn take_over(
+        root: &Place,
+        first_head: Head,
+        inherited: Option<&ArchivePosition>,
+    ) -> Result<Self, CliError> {
         let name = Control::read(&Self::folder(root))?.claim()?;
 
         // Another cluster may have begun an archive here since the caller has looked.
         let mut archive = match Self::open(root)? {
-            Some(archive) if archive.head.cluster != first_head.cluster => {
-                return Err(root.unusable("it has the archive of another cluster; take a new directory"));
+            Some(mut archive) if archive.head.cluster != first_head.cluster => {
+                if inherited != Some(&archive.head.position()) {
+                    return Err(root.unusable("it has the archive of another cluster; take a new directory"));
+                }
+                archive.head.pass_to(first_head.cluster, first_head.restored_ms);
+                archive
             }
             opened => opened.unwrap_or_else(|| Self::new(root, first_head)),
         };
@@ -316,7 +327,7 @@ impl Archive {
         for number in backups {
             let is_replaced = number < newest || number == self.head.last_backup;
             let is_unused = match directory.manifest_if_begun(number) {
-                Ok(Some(manifest)) if manifest.cluster != self.head.cluster => false,
+                Ok(Some(manifest)) if !self.head.is_of(&manifest.cluster) => false,
                 Ok(manifest) => is_replaced || manifest.is_none_or(|manifest| !manifest.is_finished),
                 Err(error) if is_unavailable(&error) => return Err(error),
                 Err(_) => is_replaced,

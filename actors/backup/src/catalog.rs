@@ -152,13 +152,13 @@ fn offers_in(place: &Place) -> Result<Vec<Offer>, CliError> {
     catalog.unfinished.iter().for_each(|number| warn(&format!("{} is not finished", directory.of(*number))));
 
     if let Some(Archive { head, .. }) = &mut archive {
-        let own = catalog.by_cluster.entry(head.cluster.clone()).or_default();
+        catalog.by_cluster.entry(head.cluster.clone()).or_default();
+        let own = catalog.by_cluster.iter().filter(|(cluster, _)| head.is_of(cluster));
+        let own = BTreeSet::from_iter(own.flat_map(|(_, backups)| backups).map(|backup| backup.number));
 
         // Only a service that runs records in the head what is gone.
         for number in Vec::from_iter(head.bases().map(|base| base.backup)) {
-            if let Some(base) =
-                head.base_mut(number).filter(|_| own.iter().all(|backup| backup.number != number))
-            {
+            if let Some(base) = head.base_mut(number).filter(|_| !own.contains(&number)) {
                 base.damage.in_backup = true;
                 warn(&format!("the archive needs {}, which is gone", directory.of(number)));
             }

@@ -3,10 +3,11 @@
 
 use super::archive::Chosen;
 use super::extract::{Extract, Part, matches_nothing};
-use super::files::{Copies, Layers, Missing};
+use super::files::{Copies, Missing};
 use super::nodes::contents;
 use super::replicas::{Needed, Replicas};
 use super::restoring::wanted;
+use super::saved::{Saved, SavedItems};
 use super::storage::{PathOrUrl, StorageArguments};
 use super::times::parse_time;
 use super::{ANSWER_TIMEOUT, warn, warn_of_missing};
@@ -45,7 +46,7 @@ pub struct ExportArguments {
     /// The backup to read; by default the last one that is finished.
     #[arg(long, requires = "from")]
     number: Option<u32>,
-    /// The point in time at which to read an archive's entities, in UTC or with an offset; by default the latest.
+    /// The point in time at which to read an archive, in UTC or with an offset; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "from")]
     #[arg(conflicts_with_all = ["number", "allow_partial"])]
     at: Option<u64>,
@@ -81,14 +82,14 @@ pub(super) fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, 
 /// The items of a module in a cluster, or in a backup.
 pub(super) enum Items<'a> {
     Live(Replicas<'a>),
-    Stored(Layers),
+    Stored(Box<SavedItems>),
 }
 
 impl Items<'_> {
     pub(super) async fn next(&mut self, progress: &mut Progress) -> Result<Option<Copies>, CliError> {
         match self {
             Self::Live(replicas) => replicas.next(progress).await,
-            Self::Stored(layers) => layers.next(),
+            Self::Stored(items) => items.next(),
         }
     }
 }
@@ -175,21 +176,19 @@ pub async fn export(arguments: ExportArguments, output: &mut dyn Write) -> Resul
         }
         Some(root) => {
             let chosen = Chosen::of(root, arguments.number, arguments.at)?;
-            let Chosen { directory, manifest, .. } = &chosen;
+            let manifest = &chosen.manifest;
             let (part, only) =
                 Part::split(&arguments.only, &Vec::from_iter(manifest.modules.keys().cloned()))?;
-            let (chain, entries) = (directory.chain(manifest.number)?, directory.metadata(manifest)?);
+            let entries = chosen.metadata()?;
             let modules = super::snapshots::merging(manifest.modules.keys());
             lines.expect(only.as_deref(), &modules, &entries)?;
-            let prefixes =
-                only.map(|only| wanted(&only, &modules, &entries)).transpose()?.unwrap_or_default().prefixes;
+            let wanted = only.map(|only| wanted(&only, &modules, &entries)).transpose()?.unwrap_or_default();
             warn_of_missing(&manifest.missing);
-            chosen.warn_of_earlier(&Vec::from_iter(prefixes.iter().map(|(module, _)| *module)));
+            chosen.lack_of_items(&wanted.merging_modules()).inspect(|lack| warn(lack));
 
-            let is_needed = |module: &str| prefixes.iter().any(|(needed, _)| *needed == module);
-            chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut lines.progress))?;
-            for (module, prefix) in &prefixes {
-                let mut items = Items::Stored(directory.items(&chain, module, prefix)?);
+            let saved = Saved::of(&chosen, &wanted.parts(), &mut lines.progress)?;
+            for (module, prefix) in &wanted.prefixes {
+                let mut items = Items::Stored(saved.items(module, prefix)?.into());
                 lines.write(module, prefix, &entries, &mut items).await?;
             }
 

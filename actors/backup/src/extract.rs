@@ -1,5 +1,6 @@
 //! Chosen rows of a module that does not merge, from a backup, an archive or a cluster. They are sorted in temporary
-//! files, so that the module's own rules can read several places side by side in little memory.
+//! files, so that the module's own rules can read several places side by side in little memory. `saved` sorts the
+//! changes of the other modules in the same way.
 
 use super::archive::Chosen;
 use super::files::{Copies, Directory, Layers, Manifest, Missing};
@@ -188,7 +189,7 @@ impl Extract {
     pub(super) fn of_chosen(chosen: &Chosen, module: &str, selection: Selection) -> Result<Self, CliError> {
         let Selection { ranges, has } = selection;
         let directory = &chosen.directory;
-        let (chain, mut extract) = (directory.chain(chosen.manifest.number)?, Self::new(UNSORTED_BYTES_MAX)?);
+        let (chain, mut extract) = (directory.chain(chosen.manifest.number)?, Self::empty()?);
         chain
             .iter()
             .try_for_each(|one| directory.verify(one, |name| name == module, &mut Progress::new()))?;
@@ -231,7 +232,7 @@ impl Extract {
         let progress = &mut Progress::new();
         let cluster = contents(client).await?;
 
-        let mut extract = Self::new(UNSORTED_BYTES_MAX)?;
+        let mut extract = Self::empty()?;
         for Range { start, end } in ranges {
             let mut items =
                 Replicas::open(client, &cluster, snapshot, start, Missing::default(), Needed::All, progress)
@@ -253,6 +254,9 @@ pub struct Extract {
     unsorted_bytes_max: usize,
     /// The greatest key in the files.
     last_key: Bytes,
+    /// So many of the oldest layers are the results of merges. They are merged again only when there are many.
+    merged_layers: usize,
+    has_removals: bool,
     _folder: tempfile::TempDir,
 }
 
@@ -261,6 +265,10 @@ pub(super) fn without_room(error: impl std::fmt::Display) -> CliError {
 }
 
 impl Extract {
+    pub(super) fn empty() -> Result<Self, CliError> {
+        Self::new(UNSORTED_BYTES_MAX)
+    }
+
     fn new(unsorted_bytes_max: usize) -> Result<Self, CliError> {
         let (_folder, (chain, unsorted, unsorted_bytes)) =
             (tempfile::tempdir().map_err(without_room)?, Default::default());
@@ -271,12 +279,15 @@ impl Extract {
             unsorted_bytes,
             unsorted_bytes_max,
             last_key: Bytes::new(),
+            merged_layers: 0,
+            has_removals: false,
             _folder,
         })
     }
 
     /// An empty item removes the key. Both are copied, or each would keep its whole block in memory.
-    fn put(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
+    pub(super) fn put(&mut self, key: &[u8], item: &[u8]) -> Result<(), CliError> {
+        self.has_removals |= item.is_empty();
         let bytes = |item: &[u8]| ROW_BYTES + key.len() + item.len();
         self.unsorted_bytes += bytes(item);
         self.unsorted_bytes -= self
@@ -293,7 +304,7 @@ impl Extract {
         self.unsorted.first_key_value().is_some_and(|(first, _)| *first > self.last_key)
     }
 
-    fn flush(&mut self) -> Result<(), CliError> {
+    pub(super) fn flush(&mut self) -> Result<(), CliError> {
         let continued = (self.follows_files() && !self.chain.is_empty()).then(|| self.chain.remove(0));
         if let Some((last, _)) = self.unsorted.last_key_value() {
             self.last_key = last.max(&self.last_key).clone();
@@ -304,11 +315,16 @@ impl Extract {
         self.add_layer(continued, || Ok(rows.next().map(|(key, item)| (key, vec![item]))))
             .map_err(without_room)?;
 
-        if self.chain.len() > LAYERS_MAX {
-            let mut all = self.directory.items(&self.chain, ROWS, &[])?;
+        // A merge drops the removals, so it has to include the rows that they remove.
+        let spared =
+            if self.has_removals || self.merged_layers >= LAYERS_MAX { 0 } else { self.merged_layers };
+        let count = self.chain.len() - spared;
+        if count > LAYERS_MAX {
+            let mut all = self.directory.items(&self.chain[..count], ROWS, &[])?;
             self.add_layer(None, || all.next()).map_err(without_room)?;
+            self.merged_layers = spared + 1;
             self.chain
-                .drain(1..)
+                .drain(1..=count)
                 .try_for_each(|merged| self.directory.of(merged.number).remove_folder())
                 .map_err(without_room)?;
         }
@@ -359,9 +375,17 @@ pub struct Reader {
 impl Reader {
     /// Takes the next item if its key is wanted.
     pub fn next_if(&mut self, is_wanted: impl FnOnce(&Bytes) -> bool) -> Result<Option<Bytes>, CliError> {
-        let Some((_, mut copies)) = self.next.take_if(|(key, _)| is_wanted(key)) else { return Ok(None) };
+        Ok(self.next_row_if(is_wanted)?.map(|(_, item)| item))
+    }
+
+    /// The same with its key.
+    pub(super) fn next_row_if(
+        &mut self,
+        is_wanted: impl FnOnce(&Bytes) -> bool,
+    ) -> Result<Option<(Bytes, Bytes)>, CliError> {
+        let Some((key, mut copies)) = self.next.take_if(|(key, _)| is_wanted(key)) else { return Ok(None) };
         self.next = self.rest.next()?;
-        Ok(copies.pop())
+        Ok(copies.pop().map(|item| (key, item)))
     }
 }
 
@@ -372,10 +396,10 @@ mod tests {
     #[test]
     fn the_last_write_counts_across_layers() {
         let (mut extract, mut expected) = (Extract::new(10 * ROW_BYTES).unwrap(), BTreeMap::new());
-        for number in 0..400u32 {
+        for number in 0..800u32 {
             let (key, item) = (
                 [(number * number % 251) as u8],
-                if number % 5 == 0 { String::new() } else { number.to_string() },
+                if number % 5 == 0 && number > 400 { String::new() } else { number.to_string() },
             );
             extract.put(&key, item.as_bytes()).unwrap();
             expected.insert(key, item);

@@ -108,9 +108,14 @@ pub(super) fn sha256(bytes: &[u8]) -> String {
     hex(context)
 }
 
-/// Sixteen hexadecimal digits that no other command draws.
+/// A number that no other command draws.
+pub(super) fn random_number() -> u64 {
+    RandomState::new().hash_one(())
+}
+
+/// The same in sixteen hexadecimal digits.
 pub(super) fn random_name() -> String {
-    format!("{:016x}", RandomState::new().hash_one(()))
+    format!("{:016x}", random_number())
 }
 
 fn damaged(file: &Place, how: impl Display) -> CliError {

@@ -4,36 +4,36 @@
 mod job;
 pub(super) mod orders;
 mod pruning;
+mod start;
+mod step;
 mod watch;
 
-use super::accounts::FollowedAccounts;
 use super::archive::clock::{ArchiveClock, Stamp, TOLERANCE_MS};
 use super::archive::{Archive, Base, Head};
-use super::files::{Directory, Manifest, random_name, sha256};
-use super::nodes::contents;
-use super::nodes::{Nodes, client_of, post_once};
+use super::files::{Directory, Manifest, random_name, random_number, sha256};
+use super::metadata::FollowedMetadata;
+use super::nodes::{Nodes, client_of, contents};
 use super::snapshots::SnapshotModule;
 use super::storage::Place;
 use super::taking::take;
-use super::times::time;
-use super::{BackupArguments, JSON, RETRIED_FOR, announce, warn};
+use super::{BackupArguments, RETRIED_FOR, announce, warn};
 use job::Job;
 use pruning::Pruning;
-use ringwork_cluster::backup::rows;
 use ringwork_core::internal::backoff::Backoff;
 use ringwork_platform::time::{Clock, Moment};
 use ringwork_server::command::client::{CliError, NodeClient};
-use ringwork_server::operate::backup::protocol::{
-    ArchiveCursor, ArchiveOrder, StepReport, StepTime, decode, encode,
-};
 use ringwork_server::operate::backup::routes::Contents;
 use std::io::Write;
+use std::rc::Rc;
 use std::time::Duration;
+use step::{EntityRequest, ItemSteps};
 use watch::Watch;
 
 /// The pause after a failed full backup doubles each time.
 const BASE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), BASE_BACKOFF_MAX);
 const BASE_BACKOFF_MAX: Duration = Duration::from_secs(1800);
+/// A full backup waits no longer for replicas that may still know their changes.
+const CERTAINTY_AWAITED_FOR: Duration = Duration::from_secs(10);
 /// A step waits no longer for the removal of a request for a full backup.
 const REQUEST_REMOVED_WITHIN: Duration = Duration::from_secs(2);
 
@@ -41,16 +41,21 @@ const REQUEST_REMOVED_WITHIN: Duration = Duration::from_secs(2);
 struct Taking {
     span: u64,
     segment: u64,
+    losses: u64,
     job: Job<Manifest>,
 }
 
 struct Following<'a> {
     arguments: &'a BackupArguments,
-    nodes: Nodes,
-    route: String,
+    nodes: Rc<Nodes>,
     directory: Directory,
     archive: Archive,
-    accounts: FollowedAccounts,
+    metadata: FollowedMetadata,
+    items: ItemSteps,
+    /// It stays open while the entities do not answer.
+    entity_request: Option<EntityRequest>,
+    /// Whether that has ever taken longer than a step.
+    has_waited: bool,
     watch: Watch,
     pruning: Pruning,
 
@@ -60,6 +65,8 @@ struct Following<'a> {
     do_clocks_differ: bool,
     /// The time of the last segment that this service has written.
     segments_until: Stamp,
+    /// The last segment gets its time only from a later one.
+    has_untimed_segment: bool,
 
     taking: Option<Taking>,
     /// No full backup begins before the service has run for so long.
@@ -70,18 +77,9 @@ struct Following<'a> {
     request_removal: Option<Job<()>>,
 }
 
-/// The module that an archive can follow, and its route.
-fn module_of(cluster: &Contents) -> Result<(String, String), CliError> {
-    let found = cluster
-        .services
-        .iter()
-        .find_map(|it| Some((it.clone(), format!("/admin/backup/{}/archive", SnapshotModule::of(it)?.name))));
-    found.ok_or_else(|| {
-        CliError::Failed(
-            "only entities can be followed, and the cluster has none; other modules have 'replication'"
-                .to_owned(),
-        )
-    })
+/// The module that does not merge, if the cluster has one.
+fn snapshot_module(cluster: &Contents) -> Option<&str> {
+    cluster.services.iter().map(String::as_str).find(|module| SnapshotModule::of(module).is_some())
 }
 
 /// The time of the call. This machine's clock overrules that of the asked node only if another node agrees with it.
@@ -108,8 +106,7 @@ pub(super) async fn follow(
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
     let nodes = Nodes::new(&arguments.node.node, true)?;
-    let cluster = nodes.insist(contents).await?;
-    let (module, route) = module_of(&cluster)?;
+    let cluster = start::restored_cluster(&nodes).await?;
 
     let own_clock = Clock::system();
     let started_at = own_clock.moment();
@@ -117,32 +114,29 @@ pub(super) async fn follow(
 
     let _lock = Archive::folder(root).lock()?;
     let directory = Directory::open(root)?;
-    let is_empty = !directory.has_backups()?;
-    match Archive::open(root)? {
-        Some(mut archive) if archive.head.cluster == cluster.cluster => {
-            orders::require_no_writer(root, &mut archive).await?
-        }
-        None if is_empty => {}
-        _ => {
-            return Err(CliError::Failed(format!(
-                "{root} has other backups, or is of another cluster; take a new directory"
-            )));
-        }
-    }
+    start::check_place(root, &directory, &cluster).await?;
 
-    let id = sha256(random_name().as_bytes());
-    let first_head =
-        Head { id, cluster: cluster.cluster, module, begun_ms: now_ms, asked_ms: now_ms, ..Head::default() };
-    let mut archive = Archive::take_over(root, first_head)?;
+    let first_head = Head {
+        id: sha256(random_name().as_bytes()),
+        cluster: cluster.cluster.clone(),
+        module: snapshot_module(&cluster).unwrap_or_default().to_owned(),
+        begun_ms: now_ms,
+        asked_ms: now_ms,
+        restored_ms: cluster.archive.restored_ms(),
+        ..Head::default()
+    };
+    let mut archive = Archive::take_over(root, first_head, start::inherited(&cluster))?;
     archive.head.interval_ms = Some(arguments.interval.as_millis() as u64);
     archive.head.sources = nodes.addresses();
 
     let mut following = Following {
         arguments,
-        nodes,
-        route,
+        nodes: Rc::new(nodes),
         directory,
-        accounts: FollowedAccounts::default(),
+        metadata: FollowedMetadata::default(),
+        items: ItemSteps::new(random_number(), arguments.interval),
+        entity_request: None,
+        has_waited: false,
         watch: Watch::new(root, &archive.head, arguments.verify_every),
         pruning: Pruning::default(),
         own_clock,
@@ -151,6 +145,7 @@ pub(super) async fn follow(
         do_clocks_differ: false,
 
         segments_until: Stamp::default(),
+        has_untimed_segment: true,
         archive,
         taking: None,
         paused_until: Duration::ZERO,
@@ -161,15 +156,22 @@ pub(super) async fn follow(
     following.resume(now_ms).await?;
 
     loop {
-        let next = tokio::time::sleep(arguments.interval);
+        let begun = following.uptime();
         following.round(output).await?;
-        next.await;
+        tokio::time::sleep((begun + following.items.next_pause()).saturating_sub(following.uptime())).await;
     }
 }
 
 impl Following<'_> {
     fn uptime(&self) -> Duration {
         self.own_clock.moment().saturating_sub(self.started_at)
+    }
+
+    /// Tells the uptime in milliseconds.
+    fn stopwatch(&self) -> impl Fn() -> u64 + use<> {
+        let clock = self.own_clock.clone();
+        let started_at = self.started_at;
+        move || clock.moment().saturating_sub(started_at).as_millis() as u64
     }
 
     /// The pieces of an interrupted backup go first, because they may be what has filled the disk.
@@ -211,7 +213,7 @@ impl Following<'_> {
         if let Some((taken, manifest)) =
             taken.filter(|(taken, _)| taken.span == self.archive.head.span.number)
         {
-            self.add_base(&manifest, taken.segment)?;
+            self.add_base(&manifest, &taken)?;
             announce(&self.nodes.current(), &manifest, self.arguments.node.json, output).await?;
         }
         if self.taking.is_none() {
@@ -226,102 +228,6 @@ impl Following<'_> {
             return Err(self.directory.of(manifest.number).unusable("its node is of another cluster"));
         }
         Ok(manifest)
-    }
-
-    /// Returns whether the cut is complete.
-    async fn step(&mut self) -> Result<bool, CliError> {
-        self.accounts.read_if_changed(&self.nodes.current(), &self.archive.head.cluster).await;
-
-        let head = &self.archive.head;
-        let until_ms = head.restorable_until_ms().min(self.watch.readable_until_ms());
-        let order = encode(&ArchiveOrder {
-            archive: head.id.clone(),
-            cluster: head.cluster.clone(),
-            until_ms,
-            cursor: head.cursor.clone(),
-        });
-
-        let uptime_ms = || self.uptime().as_millis() as u64;
-        let ask = async |client: &NodeClient| {
-            Ok((uptime_ms(), post_once(client, &self.route, JSON, order.clone()).await?))
-        };
-        let (sent_ms, mut changes) = match self.nodes.insist(ask).await {
-            Err(CliError::Refused { code: Some(code), .. }) if code == "archive-gap" => {
-                return self.add_gap().await.map(|()| false);
-            }
-            answer => answer?,
-        };
-        let request = sent_ms..uptime_ms();
-
-        let (report, cursor) = rows::take(&mut changes).unwrap_or_default();
-        let cursor: ArchiveCursor = decode(&cursor)?;
-        let report: Option<StepReport> = (!report.is_empty()).then(|| decode(&report)).transpose()?;
-        let node_time = report.map(|report| report.time);
-        let is_complete = cursor.goal.is_none();
-
-        // Only a complete cut gives a segment a time that is later than these entries.
-        let accounts = is_complete.then(|| self.accounts.take_unarchived()).flatten();
-        self.accounts.note_digest(report.and_then(|report| report.accounts_digest));
-        let has_news =
-            cursor.complete_cut != head.span.reach.cut || !changes.is_empty() || accounts.is_some();
-
-        self.compare_clocks(node_time, request.end - request.start);
-        // The first cut shows the clocks of the other nodes, if the asked one is behind them.
-        let own_ms = self.own_clock.wall_ms();
-        let is_first_cut = self.segments_until == Stamp::default()
-            && cursor.complete_cut != self.archive.head.span.reach.cut;
-        if is_first_cut && cursor.complete_cut.abs_diff(own_ms) <= TOLERANCE_MS {
-            self.archive_clock = ArchiveClock::starting_at(own_ms.saturating_sub(request.end));
-        }
-        let reading = self.archive_clock.read(request, node_time, own_ms);
-        let jump = self.archive.head.advance(cursor, &reading);
-        if let Some(jump) = jump {
-            warn(&format!(
-                "the cluster's time has jumped from {} to {}",
-                time(jump.from_ms),
-                time(jump.to.ms)
-            ));
-        }
-
-        // If a copy lacks the last segments, only the times in the others tell which seconds it has.
-        let first_second = |base: &Base| Stamp { ms: base.from_ms.next_multiple_of(1000), ..base.from() };
-        let is_unproven =
-            self.archive.head.span.bases.last().is_some_and(|base| self.segments_until < first_second(base));
-        if has_news || is_unproven || jump.is_some() {
-            self.with_room(|archive| archive.append(&changes, accounts.as_deref())).await?;
-            self.segments_until = self.archive.head.span.reach.until();
-        }
-        if self.accounts.are_archived() {
-            self.archive.head.accounts_until_ms = self.archive.head.asked_ms;
-        }
-        self.save().await.map(|()| is_complete)
-    }
-
-    async fn add_gap(&mut self) -> Result<(), CliError> {
-        warn(&format!(
-            "the archive has a gap after {}: the logs were too long, a group was recovered or put back, or a \
-             restore has begun. It goes on with a full backup, and standbys have to begin anew",
-            time(self.archive.head.restorable_until_ms())
-        ));
-        self.archive.head.add_gap();
-
-        tokio::time::sleep(self.arguments.interval).await;
-        self.save().await
-    }
-
-    fn compare_clocks(&mut self, node: Option<StepTime>, request_ms: u64) {
-        let own_ms = self.own_clock.wall_ms();
-        let node_ms = node.map_or(own_ms, |node| node.ended_ms);
-
-        let differ = own_ms.abs_diff(node_ms) > TOLERANCE_MS + request_ms;
-        if !std::mem::replace(&mut self.do_clocks_differ, differ) && differ {
-            warn(&format!(
-                "a clock is wrong: this machine has {}, and {} has {}",
-                time(own_ms),
-                self.nodes.current().url(),
-                time(node_ms)
-            ));
-        }
     }
 
     async fn save(&mut self) -> Result<(), CliError> {
@@ -387,13 +293,18 @@ impl Following<'_> {
         let is_enough = |base: &Base| {
             base.is_intact() && base.backup >= head.wanted_backup && head.time_since(base.from()) < every
         };
-        if self.uptime() < self.paused_until || head.span.bases.last().is_some_and(is_enough) {
+        let lacks_items = !head.span.merging.modules.is_empty() && !head.span.follows_items();
+        let waits_until = self.items.uncertain_since.map(|since| since + CERTAINTY_AWAITED_FOR);
+        let is_paused = self.uptime() < self.paused_until.max(waits_until.unwrap_or_default());
+        if is_paused || !lacks_items && head.span.bases.last().is_some_and(is_enough) {
             return Ok(());
         }
 
-        // A storage that damages each backup must not be filled with them.
+        // A storage that damages each backup must not be filled with them, nor one whose cluster keeps losing changes.
         if head.span.bases.last().is_some_and(|base| !base.is_intact()) {
             warn("taking a full backup, so that the archive can be restored again");
+            self.back_off();
+        } else if lacks_items && !head.span.bases.is_empty() {
             self.back_off();
         }
 
@@ -410,7 +321,8 @@ impl Following<'_> {
         })?;
 
         let span = &self.archive.head.span;
-        self.taking = Some(Taking { span: span.number, segment: span.next_segment, job });
+        self.taking =
+            Some(Taking { span: span.number, segment: span.next_segment, losses: span.merging.losses, job });
         Ok(())
     }
 
@@ -428,11 +340,21 @@ impl Following<'_> {
         self.pruning.plan(Duration::ZERO);
     }
 
-    fn add_base(&mut self, manifest: &Manifest, segment: u64) -> Result<(), CliError> {
-        if self.archive.head.span.bases.last().is_none_or(Base::is_intact) {
+    fn add_base(&mut self, manifest: &Manifest, taken: &Taking) -> Result<(), CliError> {
+        let span = &self.archive.head.span;
+        let was_lacking = !span.merging.modules.is_empty() && !span.follows_items();
+        if span.bases.last().is_none_or(|base| base.is_intact() && !was_lacking) {
             self.base_backoff = BASE_BACKOFF;
         }
-        self.archive.head.add_base(manifest.number, manifest.sha256(), segment);
+
+        // During a deploy, the node that was asked may lack a module.
+        let has_all = span.merging.modules.iter().all(|module| manifest.modules.contains_key(module));
+        self.archive.head.add_base(
+            manifest.number,
+            manifest.sha256(),
+            taken.segment,
+            has_all.then_some(taken.losses),
+        );
         self.archive.save_with_copy()?;
 
         self.watch.read_soon();

@@ -9,6 +9,7 @@ use super::export::Items;
 use super::files::Missing;
 use super::nodes::contents;
 use super::replicas::{Needed, Replicas};
+use super::saved::Saved;
 use super::snapshots::SnapshotModule;
 use super::storage::{PathOrUrl, StorageArguments};
 use bytes::Bytes;
@@ -202,16 +203,14 @@ async fn check(arguments: CheckArguments, modules: Modules, output: &mut dyn Wri
     let mut report = Report::new(limit);
 
     if let Some(root) = storage.place_if_given(from.as_deref())? {
-        let Chosen { directory, manifest, .. } = Chosen::of(&root, number, None)?;
-        let chain = directory.chain(manifest.number)?;
-        let needs_check = |module: &str| program.needs_check(module);
-        chain.iter().try_for_each(|one| directory.verify(one, needs_check, &mut Progress::new()))?;
+        let chosen = Chosen::of(&root, number, None)?;
+        let modules = chosen.manifest.modules.keys().filter(|module| program.needs_check(module));
+        let parts = Vec::from_iter(modules.map(|module| (module.as_str(), &[][..])));
+        let saved = Saved::of(&chosen, &parts, &mut Progress::new())?;
 
-        for module in manifest.modules.keys().filter(|module| needs_check(module)) {
-            program
-                .check(module, &mut Items::Stored(directory.items(&chain, module, &[])?), &mut report)
-                .await?;
-            report.add_missing(module, &manifest.missing);
+        for (module, _) in parts {
+            program.check(module, &mut Items::Stored(saved.items(module, &[])?.into()), &mut report).await?;
+            report.add_missing(module, &chosen.manifest.missing);
         }
     } else {
         let client = node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);

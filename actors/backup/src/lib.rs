@@ -4,12 +4,13 @@
 //! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
 //! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
 //! difference between two streams (`taking`). `restoring` sends the items back.
-//! `catalog` lists the backups of a place. `entries` decides what becomes of the metadata, and `accounts` which users a
-//! restore gets. `recovering` is undelete and rollback.
+//! `catalog` lists the backups of a place. `entries` decides what becomes of the metadata, and `metadata` of which time
+//! it is. `recovering` is undelete and rollback.
 //! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
 //!
-//! Entities do not merge. `following` keeps their changes in an `archive`, `standby` restores from that, and `extract`
-//! reads chosen parts of them. `change_stream` prints their changes. All files are in a `storage`.
+//! `following` keeps all changes in an `archive`, and `saved` reads the items of a chosen time from that. Entities do
+//! not merge: `standby` restores them, `extract` reads chosen parts of them, and `change_stream` prints their changes.
+//! All files are in a `storage`.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how.
 //! `inspecting` reads it to check a program before its deploy.
@@ -17,7 +18,6 @@
 //!
 //! This crate is internal: any release may change it.
 
-mod accounts;
 mod archive;
 mod catalog;
 mod change_stream;
@@ -31,12 +31,14 @@ mod history;
 mod import;
 mod inspecting;
 mod links;
+mod metadata;
 pub mod mirror;
 mod nodes;
 mod recovering;
 mod recovery_report;
 mod replicas;
 mod restoring;
+mod saved;
 mod snapshots;
 mod standby;
 pub mod storage;
@@ -64,21 +66,20 @@ use storage::{PathOrUrl, Place, StorageArguments};
 use times::parse_time;
 
 const BACKUP_HELP: &str = "\
-A backup has every write that was acknowledged before it began, of all modules, and the users, the
-modules' definitions and shared settings. Each run adds a numbered directory. The first one is full;
-the following ones are incremental: they have only what has changed.
+With --follow it keeps running, and stores every change of all modules, users, definitions and shared
+settings within seconds. Without it, each run adds one backup of all that, in a numbered directory.
+The first one is full; the following ones are incremental: they have only what has changed.
 
 Examples:
+  ringwork backup s3://backups/ringwork --follow --node http://n1:8098,http://n2:8098
   ringwork backup /srv/backups/ringwork
   ringwork backup /srv/backups/ringwork --list
-  ringwork backup /srv/backups/ringwork --verify
-  ringwork backup s3://backups/ringwork
-  ringwork backup /srv/archive --follow --node http://n1:8098,http://n2:8098";
+  ringwork backup /srv/backups/ringwork --verify";
 
 const RESTORE_HELP: &str = "\
 The cluster may have other nodes and another number of partitions. All its nodes have to be up. Items
 are merged with those that it has, as between replicas: later writes and deletions stay. So a restore
-that was interrupted can simply be run again.
+that was interrupted can simply be run again. To replace a lost cluster, see docs/disaster-recovery.md.
 
 --undelete and --rollback can be repeated, too. They leave users, settings, timers, messages between
 actors and effects as they are.
@@ -121,8 +122,7 @@ pub struct BackupArguments {
     /// While nodes are down, go on with one copy of each key instead of a majority.
     #[arg(long, conflicts_with = "verify")]
     allow_partial: bool,
-    /// Continuous backup: archive the changes of entities, users and settings each second. --node may list several
-    /// URLs, separated by commas.
+    /// Continuous backup: archive all changes each second. --node may list several URLs, separated by commas.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial"])]
     follow: bool,
     /// The archive's retention: how far back a point-in-time restore can go at least. Older files are removed.
@@ -141,7 +141,7 @@ pub struct BackupArguments {
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = humantime::parse_duration)]
     #[arg(requires = "follow", conflicts_with_all = ["full", "resume", "verify", "allow_partial", "stop"])]
     verify_every: Duration,
-    /// Tell the cluster to stop keeping log entries for the archive. The files stay.
+    /// Tell the cluster to stop keeping changes for the archive. The files stay.
     #[arg(long, conflicts_with_all = ["full", "resume", "verify", "allow_partial", "follow"])]
     stop: bool,
     #[command(flatten)]
@@ -180,7 +180,7 @@ pub struct RestoreArguments {
     /// The backup to restore; by default the last one that is finished.
     #[arg(long)]
     number: Option<u32>,
-    /// Point-in-time restore of entities from an archive: the time, in UTC or with an offset; by default the latest.
+    /// Point-in-time restore from an archive: the time, in UTC or with an offset; by default the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "number")]
     at: Option<u64>,
     /// Keep running, and make the cluster a standby for the archive's entities. --node may list several URLs,
@@ -211,7 +211,7 @@ pub struct RestoreArguments {
     /// Do not ask before a rollback.
     #[arg(long, requires = "recovery")]
     yes: bool,
-    /// Roll back although the backup has not read all replicas. What it has missed is removed.
+    /// Roll back although the backup or archive may lack writes. What it has missed is removed.
     #[arg(long, requires = "rollback", conflicts_with = "undelete")]
     allow_partial: bool,
     /// Do not wait for linked clusters. What they write meanwhile can be lost, or counted twice.
@@ -380,12 +380,21 @@ pub async fn restore(
     if let Some(at) = &restored.at {
         write_line(output, &standby::describe_outcome(at, restored.is_closed))?;
     }
+    if let Some(until) = &restored.changes_until {
+        write_line(
+            output,
+            &format!("every write to {} before {until} is restored", restored.merging_modules),
+        )?;
+    }
     let items = counted(restored.items as usize, "item", "items");
     let entries = counted(restored.metadata_entries, "entry", "entries");
+    let changes = restored.changes_until.as_ref().map_or("", |_| " and the changes since");
+    let outcome =
+        if restored.has_opened { "the cluster serves" } else { "later changes and deletions here stay" };
     write_line(
         output,
         &format!(
-            "merged {items} and {entries} of the metadata from backup {}; later changes and deletions here stay",
+            "merged {items} and {entries} of the metadata from backup {}{changes}; {outcome}",
             restored.number
         ),
     )

@@ -117,6 +117,22 @@ impl Nodes {
         }
     }
 
+    /// One attempt. After a failure, the next request goes to another node.
+    pub(super) async fn try_once<T>(
+        &self,
+        ask: impl AsyncFn(&NodeClient) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let client = self.current();
+        let asked = tokio::select! {
+            answer = ask(&client) => answer,
+            error = until_silent(&client), if self.clients.len() > 1 => Err(error),
+        };
+        if asked.as_ref().is_err_and(Patience::may_pass) {
+            self.failures.update(|count| count + 1);
+        }
+        asked
+    }
+
     pub(super) async fn insist<T>(
         &self,
         ask: impl AsyncFn(&NodeClient) -> Result<T, CliError>,
@@ -125,12 +141,7 @@ impl Nodes {
         let mut warn_at = WARN_EVERY / 5;
         let mut renew_at = warn_at;
         loop {
-            let client = self.current();
-            let asked = tokio::select! {
-                answer = ask(&client) => answer,
-                error = until_silent(&client), if self.clients.len() > 1 => Err(error),
-            };
-            match asked {
+            match self.try_once(&ask).await {
                 Err(error) if Patience::may_pass(&error) && patience.failed() < self.retried_for => {
                     let failed_for = patience.failed();
                     if failed_for > warn_at {
@@ -142,7 +153,6 @@ impl Nodes {
                         renew_at = failed_for + WARN_EVERY;
                     }
 
-                    self.failures.update(|count| count + 1);
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 result => return result,

@@ -5,13 +5,14 @@ use super::archive::Chosen;
 use super::entries::{is_definition, prefixes};
 use super::export::metadata_of;
 use super::extract::{self, Extract, Repair};
-use super::files::{Directory, Manifest, Missing};
+use super::files::{Manifest, Missing};
 use super::history::{self, Earlier};
 use super::links;
 use super::nodes::contents;
 use super::recovery_report::Report;
 use super::replicas::{Needed, Replicas};
 use super::restoring::{Batches, Wanted, refuse_empty_parts, send, wanted};
+use super::saved::Saved as SavedState;
 use super::times::time;
 use super::{RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
@@ -44,13 +45,12 @@ struct Recovering<'a> {
     client: &'a NodeClient,
     arguments: &'a RestoreArguments,
     recoveries: Vec<DataRules>,
-    directory: Directory,
-    chain: Vec<Manifest>,
+    chosen: &'a Chosen,
+    saved: SavedState<'a>,
     metadata: &'a [Entry],
     wanted: Wanted<'a>,
-    /// Of a module that does not merge, and the time of those rows if they are from an archive.
+    /// Of a module that does not merge.
     extracted: Option<(extract::Part<'a>, Extract)>,
-    at: Option<String>,
 }
 
 pub(super) async fn recover(
@@ -83,7 +83,7 @@ pub(super) async fn recover(
     }
 
     let extracted = part.map(|part| part.of_backup(&chosen).map(|rows| (part, rows))).transpose()?;
-    let Chosen { directory, manifest, later } = chosen;
+    let manifest = &chosen.manifest;
 
     if arguments.rollback
         && only.is_some()
@@ -96,41 +96,43 @@ pub(super) async fn recover(
             manifest.number
         )));
     }
-    let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
+    let metadata = chosen.metadata()?;
     let modules = super::snapshots::merging(manifest.modules.keys());
     let wanted = only.as_ref().map(|only| wanted(only, &modules, &metadata)).transpose()?.unwrap_or_default();
-    if let Some((module, _)) = wanted.prefixes.first().filter(|_| arguments.at.is_some()) {
-        return Err(CliError::Usage(format!(
-            "--at is for --only entity:NAME; for {module}, choose a backup with --number"
-        )));
+    match chosen.lack_of_items(&wanted.merging_modules()) {
+        Some(lack) if arguments.rollback && !arguments.allow_partial => {
+            return Err(CliError::Failed(format!(
+                "{lack}, and a rollback would undo those. Choose another time with --at, or add --allow-partial and \
+                 look at --dry-run first"
+            )));
+        }
+        Some(lack) => warn(&lack),
+        None => {}
     }
 
-    let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
-    chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut Progress::new()))?;
+    let saved = SavedState::of(&chosen, &wanted.parts(), &mut Progress::new())?;
     warn_of_missing(&manifest.missing);
 
     if arguments.only.len() > 1 {
         let rolled_back = arguments.rollback.then_some(client);
-        refuse_empty_parts(rolled_back, &only.unwrap_or_default(), &directory, &chain, &modules, &metadata)
-            .await?;
+        refuse_empty_parts(rolled_back, &only.unwrap_or_default(), &saved, &modules, &metadata).await?;
     }
 
-    let at = later.filter(|_| extracted.is_some()).map(|(_, point)| time(point.at_ms));
     let recovering = Recovering {
         client,
         arguments,
         recoveries,
-        directory,
-        chain,
+        chosen: &chosen,
+        saved,
         metadata: &metadata,
         wanted,
         extracted,
-        at,
     };
+    let backup = chosen.as_backup();
     if must_ask {
-        confirm(&recovering.run(&manifest, true).await?)?;
+        confirm(&recovering.run(&backup, true).await?)?;
     }
-    let report = recovering.run(&manifest, arguments.dry_run).await?;
+    let report = recovering.run(&backup, arguments.dry_run).await?;
     write_line(output, &if arguments.node.json { json_line(&report.to_json()) } else { report.to_text() })?;
     report.outcome()
 }
@@ -167,7 +169,9 @@ impl<'a> Recovering<'a> {
             || CliError::Failed(format!("{} runs an earlier release; upgrade it first", self.client.url()));
         let now_ms = cluster.now_ms.ok_or_else(is_old)?;
         let mut goal = if self.arguments.rollback { Goal::rollback(now_ms) } else { Goal::undelete(now_ms) };
-        if manifest.cluster != cluster.cluster {
+        let is_own =
+            self.chosen.later.as_ref().is_some_and(|(archive, _)| archive.head.cluster == cluster.cluster);
+        if manifest.cluster != cluster.cluster && !is_own {
             warn("the backup is of another cluster");
         }
 
@@ -203,7 +207,9 @@ impl<'a> Recovering<'a> {
             cluster = contents(self.client).await?;
         }
 
-        let mut report = Report::new(manifest, &deleted, is_dry);
+        let mut report = Report::new(&self.chosen.manifest, &deleted, is_dry);
+        let has_changes = self.chosen.later.is_some() && !self.wanted.prefixes.is_empty();
+        report.changes_until = has_changes.then(|| self.chosen.time_of_items());
         let parts = self.parts(&cluster)?;
         let prefixes = Vec::from_iter(parts.iter().map(|part| (part.module, part.prefix.as_slice())));
         let note = async || match cluster.notes_recoveries && !is_dry && !self.wanted.prefixes.is_empty() {
@@ -261,7 +267,7 @@ impl<'a> Recovering<'a> {
         let repair =
             Repair { client: self.client, saved, present, is_rollback: self.arguments.rollback, is_dry };
 
-        report.at.clone_from(&self.at);
+        report.at = self.chosen.later.as_ref().map(|(_, point)| time(point.at_ms));
         let repaired = (part.rules.repair)(repair, report.of_module(part.module.name)).await;
         repaired
             .map_err(|error| CliError::Failed(format!("{error}. It is not finished, and can be run again")))
@@ -363,7 +369,7 @@ impl<'a> Recovering<'a> {
 
     fn saved(&self, part: &Part<'_>) -> Result<Saved, CliError> {
         let prefix = part.saved_prefix.clone();
-        let mut items = self.directory.items(&self.chain, part.module, &prefix)?;
+        let mut items = self.saved.items(part.module, &prefix)?;
         Ok(Box::new(std::iter::from_fn(move || match items.next() {
             Ok(next) => next.filter(|(key, _)| key.starts_with(&prefix)).map(Ok),
             Err(error) => Some(Err(error.to_string())),

@@ -22,6 +22,8 @@ pub(super) struct Report {
     begun: String,
     /// The time of the entities, if they are from an archive.
     pub(super) at: Option<String>,
+    /// The same for the modules that merge.
+    pub(super) changes_until: Option<String>,
     is_dry: bool,
     definitions: Vec<EntryName>,
     modules: BTreeMap<String, Found>,
@@ -34,6 +36,7 @@ impl Report {
             number: backup.number,
             begun: backup.begun.clone(),
             at: None,
+            changes_until: None,
             is_dry,
             definitions,
             modules: BTreeMap::new(),
@@ -68,6 +71,7 @@ impl Report {
             "number": self.number, "dry_run": self.is_dry, "definitions": self.definitions, "modules": {},
         });
         self.at.iter().for_each(|at| all["at"] = json!(at));
+        self.changes_until.iter().for_each(|until| all["changes_until"] = json!(until));
         for (finding, name, _) in SHOWN {
             all[name] = self.total(finding).into();
             for (module, found) in &self.modules {
@@ -80,7 +84,9 @@ impl Report {
     pub(super) fn to_text(&self) -> String {
         let [added, changed, removed] =
             [Finding::Added, Finding::Changed, Finding::Removed].map(|of| self.total(of));
-        let later = self.at.as_ref().map(|at| format!(", with the entities of {at}")).unwrap_or_default();
+        let changes = self.changes_until.iter().map(|until| format!(", with the changes until {until}"));
+        let later =
+            String::from_iter(changes.chain(self.at.iter().map(|at| format!(", with the entities of {at}"))));
         let mut lines = vec![format!(
             "{}backup {} of {}{later}: {added} added, {changed} changed, {removed} removed",
             if self.is_dry { "dry run with " } else { "" },

@@ -1,24 +1,28 @@
 //! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
+//! A cluster that has nothing else to serve is closed meanwhile.
 
-use super::archive::Chosen;
+use super::archive::{Archive, Chosen};
 use super::entries::{Changes, is_portable};
 use super::extract::SnapshotRules;
-use super::files::{Directory, Layers, Manifest};
+use super::files::Manifest;
 use super::nodes::contents;
 use super::nodes::{Nodes, post};
 use super::replicas::{Needed, Replicas};
+use super::saved::{Saved, SavedItems};
 use super::snapshots::SnapshotModule;
 use super::standby::Standby;
 use super::times::time;
-use super::{RestoreArguments, warn, warn_of_missing};
+use super::{JSON, RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ringwork_cluster::backup::rows;
+use ringwork_cluster::context::archive::ArchivePosition;
 use ringwork_http::security::SECURITY_REQUIRED;
 use ringwork_server::command::client::{CliError, NodeClient, percent_encode, printable};
 use ringwork_server::command::progress::Progress;
-use ringwork_server::operate::backup::protocol::RestoreOrder;
+use ringwork_server::operate::backup::archive::{RESTORE, RestoreStep};
+use ringwork_server::operate::backup::protocol::{RestoreOrder, encode};
 use ringwork_server::operate::backup::routes::{
     BINARY, Contents, ENTRIES_MAX, Entry, RESTORE_ITEMS, RESTORE_METADATA,
 };
@@ -39,6 +43,15 @@ pub(super) struct Restored {
     /// The time of the entities, if they are from an archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) at: Option<String>,
+    /// The same for the modules that merge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) changes_until: Option<String>,
+    /// Their names.
+    #[serde(skip)]
+    pub(super) merging_modules: String,
+    /// Whether the cluster has refused its clients until now.
+    #[serde(skip)]
+    pub(super) has_opened: bool,
     /// Whether `entities close` keeps the restored entities from serving.
     #[serde(skip)]
     pub(super) is_closed: bool,
@@ -52,6 +65,19 @@ pub(super) struct Restored {
 pub(super) struct Wanted<'a> {
     pub(super) entries: Vec<&'a Entry>,
     pub(super) prefixes: BTreeSet<(&'a str, Vec<u8>)>,
+}
+
+impl Wanted<'_> {
+    pub(super) fn parts(&self) -> Vec<(&str, &[u8])> {
+        self.prefixes.iter().map(|(module, prefix)| (*module, prefix.as_slice())).collect()
+    }
+
+    pub(super) fn merging_modules(&self) -> Vec<&str> {
+        let mut modules = Vec::from_iter(self.prefixes.iter().map(|(module, _)| *module));
+        modules.retain(|module| SnapshotModule::of(module).is_none());
+        modules.dedup();
+        modules
+    }
 }
 
 pub(super) fn wanted<'a>(
@@ -130,15 +156,15 @@ pub(super) fn wanted<'a>(
 pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
     let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let Chosen { directory, manifest, later } = &chosen;
-    let chain = directory.chain(manifest.number)?;
     let metadata = chosen.metadata()?;
     let modules = Vec::from_iter(manifest.modules.keys().cloned());
     let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
 
     // Verify the files first, so that a damaged backup changes nothing in the cluster.
     let mut progress = Progress::new();
-    let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
-    chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut progress))?;
+    let saved = Saved::of(&chosen, &wanted.parts(), &mut progress)?;
+    let lack_of_items = chosen.lack_of_items(&wanted.merging_modules());
+    let merging_modules = wanted.merging_modules().join(", ");
 
     let later = later
         .as_ref()
@@ -147,9 +173,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     // Drop the parts without items: the cluster does not need to have their modules.
     for (module, prefix) in std::mem::take(&mut wanted.prefixes) {
-        if later.is_some() && SnapshotModule::of(module).is_some()
-            || has_items(directory, &chain, module, &prefix)?
-        {
+        if later.is_some() && SnapshotModule::of(module).is_some() || saved.has_items(module, &prefix)? {
             wanted.prefixes.insert((module, prefix));
         }
     }
@@ -169,7 +193,8 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         )));
     }
 
-    let mut changes = Changes::new(manifest, &cluster, arguments.keep_existing);
+    let backup = chosen.as_backup();
+    let mut changes = Changes::new(&backup, &cluster, arguments.keep_existing);
     changes.write(&wanted.entries).map_err(CliError::Failed)?;
     if arguments.only.is_empty() {
         changes.remove_others(&metadata);
@@ -177,14 +202,15 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     changes.warnings.iter().for_each(|warning| warn(warning));
     warn_of_missing(&manifest.missing);
     if arguments.only.len() > 1 {
-        refuse_empty_parts(None, &arguments.only, directory, &chain, &modules, &metadata).await?;
+        refuse_empty_parts(None, &arguments.only, &saved, &modules, &metadata).await?;
     }
     warn_of_limits(manifest, &metadata, &cluster, arguments.only.is_empty());
 
     wanted.prefixes.retain(|(module, _)| later.is_none() || SnapshotModule::of(module).is_none());
-    chosen.warn_of_earlier(&Vec::from_iter(wanted.prefixes.iter().map(|(module, _)| *module)));
+    lack_of_items.inspect(|lack| warn(lack));
+    let closes = closes_cluster(client, &cluster, &chosen, &wanted, arguments).await?;
     let nodes = Nodes::new(client.url(), false)?;
-    let standby = match later {
+    let mut standby = match later {
         Some((archive, point)) => {
             Some((Standby::claim(&nodes, directory, archive.clone(), point, false).await?, point))
         }
@@ -197,19 +223,31 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         module.restore_step(client, RestoreOrder::Begin(manifest.sha256())).await?;
     }
 
+    let source = closes.then(|| position_of_archive(&chosen)).flatten();
+    let step = |is_finished| {
+        encode(&RestoreStep { cluster: cluster.cluster.clone(), is_finished, source: source.clone() })
+    };
+    if closes {
+        send(client, RESTORE, JSON, step(false)).await?;
+    }
+
     chosen.warn_of_outdated_users(&changes.written, &cluster);
     send_entries(client, &changes).await?;
     let mut restored = Restored {
         is_closed: false,
         number: manifest.number,
         at: None,
+        changes_until: (chosen.later.is_some() && !merging_modules.is_empty())
+            .then(|| chosen.time_of_items()),
+        merging_modules,
+        has_opened: closes,
         items: 0,
         metadata_entries: changes.written.len(),
         missing_replicas: manifest.missing.reasons.clone(),
     };
 
     for (module, prefix) in &wanted.prefixes {
-        let items = directory.items(&chain, module, prefix)?;
+        let items = saved.items(module, prefix)?;
         let target = SnapshotModule::of(module).map(|module| module.restored_as(manifest));
         send_items(
             Batches::new(client, target.as_deref().unwrap_or(module)),
@@ -228,6 +266,14 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         })?;
     }
 
+    // The last step of the entities cannot be repeated, so nothing may be left to do after it.
+    if let Some((standby, point)) = &mut standby {
+        standby.reach(point).await?;
+    }
+    if closes {
+        send(client, RESTORE, JSON, step(true)).await?;
+    }
+
     for module in of_snapshots {
         module.restore_step(client, RestoreOrder::Finish(manifest.sha256())).await?;
     }
@@ -239,13 +285,44 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     Ok(restored)
 }
 
-fn has_items(
-    directory: &Directory,
-    chain: &[Manifest],
-    module: &str,
-    prefix: &[u8],
+/// Whether the cluster refuses its clients until this restore is complete. One that has data goes on serving that.
+async fn closes_cluster(
+    client: &NodeClient,
+    cluster: &Contents,
+    chosen: &Chosen,
+    wanted: &Wanted<'_>,
+    arguments: &RestoreArguments,
 ) -> Result<bool, CliError> {
-    Ok(directory.items(chain, module, prefix)?.next()?.is_some_and(|(key, _)| key.starts_with(prefix)))
+    let is_whole = arguments.only.is_empty();
+    if cluster.archive.is_restoring {
+        if !is_whole {
+            warn("the cluster goes on refusing its clients, until a restore without --only is complete");
+        }
+        return Ok(is_whole);
+    }
+
+    // Nodes of earlier releases cannot be closed, and report no modules here.
+    let can_close = cluster.archive.has_merging_modules && !wanted.merging_modules().is_empty();
+    if !is_whole || chosen.later.is_none() || !can_close {
+        return Ok(false);
+    }
+    for module in cluster.services.iter().filter(|module| SnapshotModule::of(module).is_none()) {
+        if cluster_has_items(client, module, &[]).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A backup that `--number` has chosen may be of an archive, too. That need not have a usable head.
+fn position_of_archive(chosen: &Chosen) -> Option<ArchivePosition> {
+    match &chosen.later {
+        Some((archive, _)) => Some(archive.head.position()),
+        None => {
+            let head = Archive::open(&chosen.directory.place).ok()??.head;
+            head.is_of(&chosen.manifest.cluster).then(|| head.position())
+        }
+    }
 }
 
 async fn cluster_has_items(client: &NodeClient, module: &str, prefix: &[u8]) -> Result<bool, CliError> {
@@ -263,15 +340,14 @@ async fn cluster_has_items(client: &NodeClient, module: &str, prefix: &[u8]) -> 
 pub(super) async fn refuse_empty_parts(
     rolled_back: Option<&NodeClient>,
     only: &[String],
-    directory: &Directory,
-    chain: &[Manifest],
+    saved: &Saved<'_>,
     modules: &[String],
     metadata: &[Entry],
 ) -> Result<(), CliError> {
     for part in only {
         let mut is_empty = true;
         for (module, prefix) in wanted(std::slice::from_ref(part), modules, metadata)?.prefixes {
-            is_empty &= !has_items(directory, chain, module, &prefix)?;
+            is_empty &= !saved.has_items(module, &prefix)?;
             if let Some(client) = rolled_back.filter(|_| is_empty) {
                 is_empty = !cluster_has_items(client, module, &prefix).await?;
             }
@@ -329,13 +405,13 @@ async fn send_entries(client: &NodeClient, changes: &Changes<'_>) -> Result<(), 
 async fn send_items(
     mut batches: Batches<'_>,
     module: &str,
-    mut items: Layers,
+    mut items: SavedItems,
     prefix: &[u8],
     changes: &Changes<'_>,
     count: &mut u64,
     progress: &mut Progress,
 ) -> Result<(), CliError> {
-    while let Some((key, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
+    while let Some((key, copies)) = items.next_part()?.filter(|(key, _)| key.starts_with(prefix)) {
         if changes.leaves_out(module, &key) {
             continue;
         }

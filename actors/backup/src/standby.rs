@@ -95,9 +95,11 @@ impl<'a> Standby<'a> {
         may_be_finished: bool,
     ) -> Result<Self, CliError> {
         let module = SnapshotModule::of(&archive.head.module);
-        let route = module
-            .ok_or_else(|| directory.place.unusable("a later release has written it; use that one"))?
-            .restore_route();
+        let why = match archive.head.module.is_empty() {
+            true => "it has no entities. Other modules get a standby by a link; see docs/replication.md",
+            false => "a later release has written it; use that one",
+        };
+        let route = module.ok_or_else(|| directory.place.unusable(why))?.restore_route();
         let id = archive.head.id.clone();
 
         // A base that cannot be read is reported when it is needed.
@@ -258,7 +260,7 @@ impl<'a> Standby<'a> {
         self.archive.continues(seen).map_err(|error| self.stopped_by(error))
     }
 
-    async fn reach(&mut self, point: &Point) -> Result<(), CliError> {
+    pub(super) async fn reach(&mut self, point: &Point) -> Result<(), CliError> {
         let oldest = self
             .archive
             .head

@@ -93,6 +93,9 @@ pub(super) fn is_outage(error: &CliError) -> bool {
     is_unavailable(error) && !matches!(error, CliError::Refused { status: DENIED_STATUS, .. })
 }
 
+/// Whether this program can use a bucket.
+pub const HAS_S3: bool = cfg!(feature = "s3");
+
 impl StorageArguments {
     /// Opens a path, or `s3://BUCKET/PREFIX`.
     pub fn place(self, address: &Path) -> Result<Place, CliError> {

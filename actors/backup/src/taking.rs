@@ -41,6 +41,10 @@ pub(super) async fn take(
     }
 
     let cluster = contents(client).await?;
+    if cluster.archive.is_restoring {
+        return Err(CliError::Failed("the cluster can be backed up when its restore is complete".to_owned()));
+    }
+
     let directory = Directory::create(root)?;
     let mut progress = Progress::new();
     let (manifest, earlier) = match base_number {
@@ -252,6 +256,12 @@ impl BackupRun<'_> {
         let at_end = contents(self.client).await?;
         if at_end.cluster != self.manifest.cluster {
             return Err(CliError::Usage(format!("{} leads to more than one cluster", self.client.url())));
+        }
+
+        if at_end.archive.restored_ms() != self.cluster.archive.restored_ms() {
+            return Err(CliError::Usage(
+                "a restore has begun meanwhile; back up again when it is complete".to_owned(),
+            ));
         }
 
         self.directory.save_metadata(&mut self.manifest, &at_end.metadata)?;

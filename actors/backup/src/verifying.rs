@@ -96,7 +96,8 @@ pub(super) fn verify(root: &Place, in_json: bool, output: &mut dyn Write) -> Res
         }
         None => {}
     }
-    if intact.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) {
+    let is_of_archive = |backup: &Manifest| archive.as_ref().is_some_and(|it| it.head.is_of(&backup.cluster));
+    if intact.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) && !intact.iter().all(is_of_archive) {
         warn(&format!("{root} has backups of several clusters; --list shows whose each one is"));
     }
     if !errors.is_empty() {

@@ -1,6 +1,7 @@
 //! `ringwork deploy`: writes the files that run this program as a secured cluster, and creates the cluster's secret.
 //! `files` has the templates.
 
+mod bucket;
 mod files;
 mod secret;
 
@@ -23,7 +24,7 @@ and monitored. The command also creates the directory 'secret', unless it exists
 place: it gives full access to the cluster, and further nodes need it. See docs/production.md.
 
 Examples:
-  ringwork deploy compose
+  ringwork deploy compose --backup s3://backups/shop
   ringwork deploy kubernetes --image registry.example/shop:1.0
   ringwork deploy systemd 10.0.0.1 10.0.0.2 10.0.0.3";
 
@@ -39,6 +40,9 @@ pub(crate) struct DeployArguments {
     /// The directory for the files, below the current one.
     #[arg(long, value_name = "DIR", default_value = "deploy", global = true)]
     out: PathBuf,
+    /// Keep the archive in this bucket instead of a volume. The service gets the AWS_* variables of this shell.
+    #[arg(long, value_name = "s3://BUCKET/PREFIX", value_parser = bucket::checked_address, global = true)]
+    backup: Option<String>,
     /// Replace files that differ from the new ones. The secret is never replaced.
     #[arg(long, global = true)]
     force: bool,
@@ -118,16 +122,28 @@ pub(crate) fn run(
         ));
     }
 
+    if arguments.backup.is_some() && !program.has_s3() {
+        return Err(CliError::Usage(
+            "--backup needs a program with S3; add features = [\"s3\"] to ringwork in its Cargo.toml"
+                .to_owned(),
+        ));
+    }
+    let program = &program.with_bucket(arguments.backup.clone());
+    let credentials = format!("{out}/{}", bucket::CREDENTIALS_FILE);
+
     let (files, next) = match arguments.orchestrator {
         Orchestrator::Compose => {
             (program.compose(&out), vec![format!("docker compose -f {out}/compose.yaml up --build --wait")])
         }
         Orchestrator::Kubernetes { image } => {
-            let next = vec![
+            let mut next = vec![
                 format!("docker build -f {out}/Dockerfile -t {image} --push ."),
                 format!("kubectl create secret generic {name} --from-file={out}/secret"),
-                format!("helm install {name} {out}/chart"),
             ];
+            if arguments.backup.is_some() {
+                next.push(format!("kubectl create secret generic {name}-s3 --from-env-file={credentials}"));
+            }
+            next.push(format!("helm install {name} {out}/chart"));
             (program.kubernetes(&out, &image), next)
         }
         Orchestrator::Systemd { hosts, operations } => {
@@ -145,6 +161,14 @@ pub(crate) fn run(
             (program.systemd(&out, &Machines { hosts, operations }), next)
         }
     };
+
+    if arguments.backup.is_some() {
+        let verb = if bucket::store_credentials(Path::new(&credentials))? { "wrote" } else { "kept " };
+        write_line(
+            output,
+            &format!("{verb} {credentials}; it has the keys of the bucket, and git ignores it"),
+        )?;
+    }
 
     let directory = Path::new(&out);
     for file in &files {

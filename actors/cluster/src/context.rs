@@ -6,6 +6,7 @@
 //! ones that update them (`cluster`, `repair`, `handoff`).
 
 pub(crate) mod actor_health;
+pub mod archive;
 #[doc(hidden)]
 pub mod automation;
 #[doc(hidden)]

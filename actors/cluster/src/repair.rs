@@ -178,8 +178,10 @@ impl AntiEntropy {
             self.service.catching_up().store(Arc::new(CatchingUp { failures, partitions }));
         }
 
-        // A link reads only the first replica, which can miss a write on a single node, too.
-        if serves && (view.state().was_ever_shared() || !node.link_directory().links.is_empty()) {
+        // A link reads only the first replica, which can miss a write on a single node, too. So does an archive after a
+        // restart, and then it asks for a comparison.
+        if serves && (view.state().was_ever_shared() || wanted > 0 || !node.link_directory().links.is_empty())
+        {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
             }

@@ -1,5 +1,5 @@
-//! Replication between clusters, and change streams. Core has the rules, vnodes the feeds. This crate does not know
-//! HTTP: a [`LinkHost`] carries the requests.
+//! Replication between clusters, change streams, and the changes for an archive. Core has the rules, vnodes the feeds.
+//! This crate does not know HTTP: a [`LinkHost`] carries the requests.
 //!
 //! | at | file | about |
 //! |---|---|---|
@@ -13,6 +13,7 @@
 //! | | `peer` | requests to the target: URLs, deadlines, bandwidth |
 //! | | `progress`, `collector`, `status` | how far this node and the cluster have got |
 //! | | `administration`, `definitions` | what operators change |
+//! | | [`archive`] | the steps in which an archive pulls the changes of all replicas |
 //! | the target | `receiver`, `replicas` | checks a request, and passes it to the replicas |
 //! | | `sources` | answers `contact`, and knows how complete this cluster is |
 //! | both | `protocol`, `members` | messages between clusters, and within one |
@@ -22,6 +23,7 @@
 //! This crate is internal: any release may change it. `ringwork-runtime` has the paths that earlier releases promised.
 
 mod administration;
+pub mod archive;
 mod batch;
 mod batch_limit;
 mod collector;
@@ -176,6 +178,7 @@ pub struct Replication {
     adopting: tokio::sync::Mutex<()>,
     heard: sources::Heard,
     versions: stream::Versions,
+    archiving: archive::Archiving,
     started: Moment,
     this: Weak<Self>,
 }
@@ -219,6 +222,7 @@ impl Replication {
             adopting: Default::default(),
             heard: Default::default(),
             versions: Default::default(),
+            archiving: Default::default(),
             this: this.clone(),
         });
         members::answer(&this);

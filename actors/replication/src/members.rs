@@ -1,6 +1,7 @@
 //! The questions about replication that the members of one cluster ask each other.
 
 use super::Replication;
+use super::archive;
 use super::job_data::DataPage;
 use super::progress::Goal;
 use super::replicas::ReplicaRequest;
@@ -82,6 +83,8 @@ pub(super) enum Question {
         feed: FeedId,
         keys: KeysByGroup,
     },
+    /// The marked items for an archive. A member of an earlier release gives no answer, like one that is down.
+    Archive(archive::Request),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -129,6 +132,7 @@ impl Replication {
             Question::Receipts { receipts, is_in_memory } => {
                 codec::encode(&self.node.verify_receipts(&receipts, is_in_memory).await?)
             }
+            Question::Archive(request) => codec::encode(&archive::answer(self, request).await?),
             Question::Heard => codec::encode(&self.heard.to_json()),
             Question::HasOldData => codec::encode(&self.node.modules.links.old_data().is_some()),
             Question::MissingItems { module, partition, page } => {
@@ -178,6 +182,7 @@ impl Replication {
         let within = match question {
             Question::Report { .. } | Question::Heard | Question::Receipts { .. } => REPORT_WITHIN,
             Question::MissingItems { .. } => ITEMS_WITHIN,
+            Question::Archive(request) => request.answered_within(),
             _ => ANSWER_WITHIN,
         };
         let answer = self.node.ask_node::<_, Answer>(member, NAME, question, within).await;

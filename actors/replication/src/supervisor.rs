@@ -1,16 +1,18 @@
 //! Keeps one sender running for each module of each link that is not paused, and removes feeds that nobody will read.
 //! A sender may be dropped at any point, because feeds keep what is not confirmed.
 //!
-//! All of this has a thread of its own, which reads from the disk. A cluster that never had a link does not start it.
+//! All of this has a thread of its own, which reads from the disk. A cluster without links or an archive does not
+//! start it.
 
 use super::Replication;
 use super::peer::Peer;
 use super::sender::Sender;
+use ringwork_cluster::context::archive::{Follower, Recorded};
 use ringwork_cluster::partition::vnode::link_feed::{FeedRows, LinkTask};
 use ringwork_core::module::store::{KeyspaceId, StoreError};
-use ringwork_core::replication::directory::{Directory, Link};
+use ringwork_core::replication::directory::{Directory, FeedId, Link};
 use ringwork_platform::spawner::spawn;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +34,10 @@ pub(super) fn start_when_needed(replication: &Arc<Replication>) {
     let mut changes = replication.node.metadata.subscribe();
     let weak = Arc::downgrade(replication);
     let start = async move {
-        let is_needed = changes.wait_for(|metadata| Directory::exists(metadata)).await.is_ok();
+        let has_feeds = changes.wait_for(|metadata| {
+            Directory::exists(metadata) || matches!(Follower::of(metadata), Ok(Some(_)))
+        });
+        let is_needed = has_feeds.await.is_ok();
         if let Some(replication) = weak.upgrade().filter(|_| is_needed) {
             replication.node.spawner.clone().on_new_thread(|| supervise(replication));
         }
@@ -40,12 +45,11 @@ pub(super) fn start_when_needed(replication: &Arc<Replication>) {
     replication.node.spawner.on_control(move || drop(spawn(start)));
 }
 
-/// Ends the feeds of removed links, and of partitions that have moved. If a partition returns, it has another
-/// ownership, and so gets a new feed.
-fn sweep(replication: &Replication, directory: &Directory) -> Result<(), StoreError> {
+/// Ends all feeds but these, and those of partitions that have moved. If a partition returns, it has another ownership,
+/// and so gets a new feed.
+fn sweep(replication: &Replication, feeds: &BTreeSet<FeedId>) -> Result<(), StoreError> {
     let node = &replication.node;
-    let feeds = directory.feeds();
-    replication.progress.keep_only(&feeds);
+    replication.progress.keep_only(feeds);
 
     let own = node.store.open(&KeyspaceId::Node)?;
     for (module, service) in &replication.services {
@@ -56,7 +60,7 @@ fn sweep(replication: &Replication, directory: &Directory) -> Result<(), StoreEr
             }
         }
     }
-    super::contact::remove_records(node, &own, &feeds)
+    super::contact::remove_records(node, &own, feeds)
 }
 
 fn start_senders(replication: &Arc<Replication>, name: &str, link: &Link) -> Vec<Task> {
@@ -73,17 +77,25 @@ async fn supervise(replication: Arc<Replication>) {
     let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
     let mut swept = None;
     let mut knows_limits = false;
-    let _collector = Task(spawn(replication.clone().run_collector()));
-    let _own_writes = Task(spawn(crate::sources::note_own_writes(replication.clone())));
+    let mut of_links = Vec::new();
 
     while !node.is_stopping() {
+        let is_linked = replication.is_used();
+        if is_linked && of_links.is_empty() {
+            of_links.push(Task(spawn(replication.clone().run_collector())));
+            of_links.push(Task(spawn(crate::sources::note_own_writes(replication.clone()))));
+        }
+
         // A node that was away must first learn whether its links still exist, and whether its data is too old.
         let is_ready = node.spawner.complete() && node.metadata.is_confirmed();
-        if is_ready && let Err(error) = replication.settle_old_data().await {
+        if is_ready
+            && is_linked
+            && let Err(error) = replication.settle_old_data().await
+        {
             tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
         }
-        knows_limits =
-            knows_limits || is_ready && crate::limits::remember_own_limits(&replication).await.is_ok();
+        knows_limits = knows_limits
+            || is_ready && is_linked && crate::limits::remember_own_limits(&replication).await.is_ok();
         if let Some(directory) = replication.directory().ok().filter(|_| is_ready) {
             running.retain(|name, (link, senders)| {
                 directory.links.get(name) == Some(link) && !senders.iter().any(|task| task.0.is_finished())
@@ -94,11 +106,17 @@ async fn supervise(replication: Arc<Replication>) {
                     .or_insert_with(|| (link.clone(), start_senders(&replication, name, link)));
             }
 
-            let occasion = (directory.feeds(), node.clock.moment().as_secs() / SWEEP_EVERY.as_secs());
-            if swept.replace(occasion.clone()) != Some(occasion)
-                && let Err(error) = sweep(&replication, &directory)
-            {
-                tracing::warn!(%error, "cannot remove the feeds of former links");
+            if let Ok(follower) = Follower::of(&node.metadata.current()) {
+                let of_archive = follower.map(|follower| follower.feed);
+                crate::archive::limit_marks(&replication, of_archive);
+
+                let feeds = BTreeSet::from_iter(directory.feeds().into_iter().chain(of_archive));
+                let occasion = (feeds.clone(), node.clock.moment().as_secs() / SWEEP_EVERY.as_secs());
+                if swept.replace(occasion.clone()) != Some(occasion)
+                    && let Err(error) = sweep(&replication, &feeds)
+                {
+                    tracing::warn!(%error, "cannot remove the feeds of former links");
+                }
             }
         }
         let _ = tokio::time::timeout(node.ticker.until_next(RECONCILE_EVERY), changes.changed()).await;

@@ -1,8 +1,9 @@
 //! Two linked clusters with different rings and clocks, and a stream from the first one. `sites` has the clusters and
-//! the network between them, `load` the clients and the checks, `recoveries` what operators do after an accident, and
-//! `alarms` a module with jobs.
+//! the network between them, `load` the clients and the checks, `recoveries` what operators do after an accident,
+//! `alarms` a module with jobs, and `archive` the other reader of the same feeds.
 
 mod alarms;
+mod archive;
 mod load;
 mod recoveries;
 mod sites;
@@ -23,7 +24,8 @@ use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
 use std::time::Duration;
 
 /// The names for `--history`.
-pub const ALL: [&str; 12] = [
+pub const ALL: [&str; 13] = [
+    "archive",
     "links",
     "link-recoveries",
     "link-jobs",
@@ -61,10 +63,11 @@ pub fn run(name: &str, seed: u64, readable: bool) -> Report {
     let plans = [0, 1].map(|site| plan(name, seed, site));
     let forgets_soon = matches!(name, "link-expiry" | "link-early-takeover");
     let tombstone_keep = if forgets_soon { Duration::from_secs(60) } else { TEN_DAYS };
-    knobs::shrink((name == "links" && seed % 3 == 1).then_some(seed));
+    knobs::shrink((matches!(name, "links" | "archive") && seed % 3 == 1).then_some(seed));
 
     let name = name.to_owned();
     let report = sites::run(plans, tombstone_keep, readable, async move |sites| match name.as_str() {
+        "archive" => archive::run(sites).await,
         "link-recoveries" => all_recoveries(sites, seed as usize % 2).await,
         "link-jobs" => jobs_run_once(sites).await,
         "link-job-data" => job_data(sites).await,
@@ -84,11 +87,12 @@ pub fn run(name: &str, seed: u64, readable: bool) -> Report {
 
 fn plan(name: &str, seed: u64, site: u64) -> Plan {
     let drawn = Plan::of(seed ^ site << 60, |_| "kv");
-    let is_random = name == "links";
+    let is_random = name == "links" || (name, site) == ("archive", 0);
     let ahead_ms = if is_random { [0, 700, -3000, 20_000][seed as usize / 3 % 4] * site as i64 } else { 0 };
     Plan {
         founders: match name {
             "links" => drawn.founders.min(4),
+            "archive" => drawn.founders.clamp(3, 4),
             // Three members would correct each other's clocks for a while.
             "link-clock" => 2,
             _ => 3,

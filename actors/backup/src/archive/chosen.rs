@@ -3,7 +3,7 @@
 use super::super::catalog::Catalog;
 use super::super::files::{Directory, Manifest};
 use super::super::storage::{Place, is_unavailable};
-use super::super::times::time;
+use super::super::times::{parse_time, time};
 use super::super::warn;
 use super::clock::{Stamp, TOLERANCE_MS};
 use super::{Archive, Base, Point, Reach, Span};
@@ -41,13 +41,17 @@ impl Archive {
 
         // The cut of the last step that has ended before the chosen time.
         let mut earlier_cut = point.base.cut;
+        let known_at_end = point.known;
+        point.items_end_segment = point.base.segment;
         for segment in self.segments(point.base.segment..point.end_segment) {
             let segment = segment.map_err(|error| self.with_advice(directory, &point, error))?;
             let reach = segment.reach;
-            if at.is_none_or(|at| reach.ended() <= at) {
-                point.accounts_segment = segment.accounts_segment;
-                point.accounts_until_ms =
-                    at.map_or(self.head.accounts_until_ms, |_| segment.accounts_until_ms);
+            if at.is_none_or(|at| reach.ended() <= at && !segment.is_untimed) {
+                point.metadata_segment = segment.metadata_segment;
+                point.items_end_segment = segment.number + 1;
+                point.known = known_at_end;
+            } else if segment.number == point.items_end_segment {
+                point.known = segment.known_before;
             }
             let Some(at) = at else { continue };
 
@@ -150,15 +154,51 @@ impl Chosen {
         };
 
         let mut point = archive.point(&directory, at_ms)?;
-        point.base = archive.intact_base(&directory, &point)?;
+        let base = archive.intact_base(&directory, &point)?;
+        if base.losses != point.base.losses {
+            // The segments since this earlier base lack some changes.
+            point.known.items_ms = 0;
+        }
+        point.base = base;
         Ok(Self { manifest: point.base.manifest(&directory)?, directory, later: Some((archive, point)) })
     }
 
-    /// For the modules that merge.
-    pub(crate) fn warn_of_earlier(&self, modules: &[&str]) {
-        if self.later.is_some() && !modules.is_empty() {
-            let Manifest { number, begun, .. } = &self.manifest;
-            warn(&format!("the archive has {} only as of backup {number} of {begun}", modules.join(", ")));
-        }
+    /// The time of the state for which an archive has `known_ms`. The backup has all that is older than its start.
+    fn time_of(&self, known_ms: impl Fn(&Point) -> u64) -> String {
+        let archived_ms = self.later.as_ref().map(|(_, point)| match point.is_chosen {
+            true => known_ms(point).min(point.at_ms),
+            false => known_ms(point),
+        });
+
+        // Times in this form sort as text.
+        archived_ms.map(time).unwrap_or_default().max(self.manifest.begun.clone())
+    }
+
+    /// The time until which all changes of users, settings and definitions are known.
+    pub(crate) fn time_of_metadata(&self) -> String {
+        self.time_of(|point| point.known.metadata_ms)
+    }
+
+    /// The same for the modules that merge. Their items need their definitions.
+    pub(crate) fn time_of_items(&self) -> String {
+        self.time_of(|point| point.known.items_ms.min(point.known.metadata_ms))
+    }
+
+    /// The backup as the cluster notes it, to tell a later state from an earlier one.
+    pub(crate) fn as_backup(&self) -> Manifest {
+        Manifest { begun: self.time_of_metadata(), ..self.manifest.clone() }
+    }
+
+    /// Says so if an archive has these modules, which merge, only up to a much earlier time than the chosen one.
+    pub(crate) fn lack_of_items(&self, modules: &[&str]) -> Option<String> {
+        let (archive, point) = self.later.as_ref().filter(|_| !modules.is_empty())?;
+        let known = self.time_of_items();
+
+        archive.head.is_far_behind(parse_time(&known).unwrap_or(0), point.at_ms).then(|| {
+            format!(
+                "the archive has all changes of {} only until {known}; it may lack writes and deletions since then",
+                modules.join(", ")
+            )
+        })
     }
 }

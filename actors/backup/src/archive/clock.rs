@@ -45,6 +45,11 @@ impl ArchiveClock {
         Self { origin_ms }
     }
 
+    /// The cluster's time at a monotonic time of this command.
+    pub(crate) fn at(&self, monotonic_ms: u64) -> u64 {
+        self.origin_ms + monotonic_ms
+    }
+
     /// `request` has the monotonic times of a request and its answer. Nodes of earlier releases do not tell their time.
     pub(crate) fn read(&mut self, request: Range<u64>, node: Option<StepTime>, own_wall_ms: u64) -> Reading {
         let expected = Reading {

@@ -2,8 +2,11 @@
 
 use super::super::times::time;
 use super::clock::{Jump, Reading, Stamp, TOLERANCE_MS};
+use ringwork_cluster::context::archive::ArchivePosition;
+use ringwork_replication::archive::{Cursor, StepOutcome};
 use ringwork_server::operate::backup::protocol::ArchiveCursor;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -11,6 +14,10 @@ use std::time::Duration;
 const OUTAGE_MIN_MS: u64 = 300_000;
 /// An outage counts for the retention only after the service has run for so long.
 const OUTAGE_TRUSTED_AFTER: Duration = Duration::from_secs(3600);
+
+/// The modules that merge normally lag by less than the interval and this time.
+const USUAL_LAG_MS_MAX: u64 = 10_000;
+const FORMER_CLUSTERS_MAX: usize = 100;
 
 /// The outages that could still turn out to be a wrong clock.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -24,6 +31,7 @@ pub(crate) struct Outages {
 pub(crate) struct Head {
     pub(crate) id: String,
     pub(crate) cluster: String,
+    /// The module that does not merge. It is empty if the cluster has none.
     pub(crate) module: String,
     pub(crate) begun_ms: u64,
     /// Where the nodes go on; `None` before the first step of a span.
@@ -52,11 +60,32 @@ pub(crate) struct Head {
     /// The hosts and ports of the nodes that the service asks.
     #[serde(default)]
     pub(crate) sources: Vec<String>,
-    /// The last segment that has the users and settings.
-    pub(crate) accounts_segment: Option<u64>,
-    /// When a node has last confirmed that they have not changed since.
+    /// The last segment that has the users, settings and definitions.
+    pub(crate) metadata_segment: Option<u64>,
+    /// Where the modules that merge go on.
     #[serde(default)]
-    pub(crate) accounts_until_ms: u64,
+    pub(crate) items_cursor: Cursor,
+    /// Identifies the last restore of the cluster that the service knows of.
+    pub(crate) restored_ms: Option<u64>,
+    /// The clusters that have written the archive before this one, which was restored from it.
+    #[serde(default)]
+    pub(crate) former_clusters: Vec<String>,
+}
+
+/// How much a span has of the modules that merge, and of the metadata.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Merging {
+    pub(crate) modules: BTreeSet<String>,
+    /// How often changes were lost. Only a base that began afterwards has them.
+    pub(crate) losses: u64,
+    pub(crate) known: Known,
+}
+
+/// The times before which an archive has all acknowledged changes.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Known {
+    pub(crate) items_ms: u64,
+    pub(crate) metadata_ms: u64,
 }
 
 /// Identifies a history: the checksum of a segment covers that of the segment before it.
@@ -83,6 +112,8 @@ pub(crate) struct Span {
     pub(crate) reach: Reach,
     /// The source was closed before the last cut.
     pub(crate) is_final: bool,
+    #[serde(default)]
+    pub(crate) merging: Merging,
 }
 
 /// The last complete cut. It has every call that ended before `until_ms`, and none that began after `ended_ms`.
@@ -114,6 +145,8 @@ pub(crate) struct Base {
     /// What the service has found. A restore reads the files itself, because somebody may have put them back.
     #[serde(default)]
     pub(crate) damage: Damage,
+    /// [`Merging::losses`] when it began. `None` if the segments do not continue all its modules that merge.
+    pub(crate) losses: Option<u64>,
 }
 
 /// What is wrong with a base, or with the segments up to the next one.
@@ -139,10 +172,12 @@ pub(crate) struct Point {
     /// Whether the operator has named that time.
     pub(crate) is_chosen: bool,
     pub(crate) is_final: bool,
-    /// The segment with the users and settings of that time, as far as [`super::Archive::point`] has found it.
-    pub(crate) accounts_segment: Option<u64>,
-    /// Until when they were known to be unchanged. That is earlier than `at_ms` if the service was down then.
-    pub(crate) accounts_until_ms: u64,
+    /// The segment with the metadata of that time, as far as [`super::Archive::point`] has found it.
+    pub(crate) metadata_segment: Option<u64>,
+    /// The items of the modules that merge were read before that time in the segments below this one.
+    pub(crate) items_end_segment: u64,
+    /// These times are much earlier than `at_ms` if the service was down then, or changes were lost.
+    pub(crate) known: Known,
 }
 
 impl Reach {
@@ -176,9 +211,15 @@ impl Span {
             at_ms: self.reach.until_ms,
             is_chosen: false,
             is_final: self.is_final,
-            accounts_segment: None,
-            accounts_until_ms: 0,
+            metadata_segment: None,
+            items_end_segment: self.next_segment,
+            known: self.merging.known,
         })
+    }
+
+    /// Whether the newest base and the segments since lack no change of the modules that merge.
+    pub(crate) fn follows_items(&self) -> bool {
+        self.bases.last().is_some_and(|base| base.losses == Some(self.merging.losses))
     }
 
     /// The first and the last time of each stretch without known damage.
@@ -274,6 +315,34 @@ impl Head {
         jump
     }
 
+    /// Records a step of the modules that merge, which has begun at this time.
+    pub(crate) fn advance_items(&mut self, outcome: StepOutcome, asked_ms: u64) {
+        self.span.merging.losses += u64::from(outcome.loss.is_some());
+        if outcome.is_complete && self.span.follows_items() {
+            self.span.merging.known.items_ms = asked_ms;
+        }
+        self.span.merging.modules = outcome.modules;
+        self.items_cursor = outcome.cursor;
+    }
+
+    pub(crate) fn position(&self) -> ArchivePosition {
+        ArchivePosition { archive: self.id.clone(), segment: self.span.next_segment, step_ms: self.asked_ms }
+    }
+
+    /// Whether a cluster writes this archive, or has done so.
+    pub(crate) fn is_of(&self, cluster: &str) -> bool {
+        self.cluster == cluster || self.former_clusters.iter().any(|former| former == cluster)
+    }
+
+    /// Lets a cluster continue that was restored from this archive. The earlier times can still be restored.
+    pub(crate) fn pass_to(&mut self, cluster: String, restored_ms: Option<u64>) {
+        self.former_clusters.push(std::mem::replace(&mut self.cluster, cluster));
+        self.former_clusters.drain(..self.former_clusters.len().saturating_sub(FORMER_CLUSTERS_MAX));
+        self.items_cursor = Cursor::default();
+        self.restored_ms = restored_ms;
+        self.add_gap();
+    }
+
     /// Ends the span, because the cluster no longer has its next changes.
     pub(crate) fn add_gap(&mut self) {
         let next =
@@ -282,10 +351,11 @@ impl Head {
 
         self.earlier.extend(Some(ended).filter(|span| !span.bases.is_empty()));
         self.cursor = None;
+        self.metadata_segment = None;
     }
 
     /// Adds a backup that began before `segment`, and ended before the last step.
-    pub(crate) fn add_base(&mut self, backup: u32, sha256: String, segment: u64) {
+    pub(crate) fn add_base(&mut self, backup: u32, sha256: String, segment: u64, losses: Option<u64>) {
         let Span { bases, reach, .. } = &mut self.span;
         let in_segments =
             bases.last_mut().and_then(|last| last.damage.in_segments.take_if(|it| it.segment >= segment));
@@ -299,6 +369,7 @@ impl Head {
             period: reach.period,
             link: self.last_link.clone(),
             damage: Damage { in_backup: false, in_segments },
+            losses,
         });
     }
 
@@ -330,6 +401,17 @@ impl Head {
         self.spans().flat_map(Span::intact_stretches).next_back().map_or(self.begun_ms, |[_, last]| last.ms)
     }
 
+    /// The same for the modules that merge.
+    pub(crate) fn items_until_ms(&self) -> u64 {
+        let newest_known_ms = self.spans().rev().map(|span| span.merging.known.items_ms).find(|ms| *ms > 0);
+        newest_known_ms.unwrap_or(self.begun_ms).min(self.restorable_until_ms())
+    }
+
+    /// Whether modules that are complete until `known_ms` lack more at `at_ms` than a working archive does.
+    pub(crate) fn is_far_behind(&self, known_ms: u64, at_ms: u64) -> bool {
+        at_ms.saturating_sub(known_ms) > self.interval().as_millis() as u64 + USUAL_LAG_MS_MAX
+    }
+
     /// The first and the last second of each stretch that can be restored.
     pub(crate) fn covered(&self) -> Vec<[String; 2]> {
         let pieces = self.spans().flat_map(Span::intact_stretches).flat_map(|ends| self.periods_of(ends));
@@ -340,8 +422,18 @@ impl Head {
     pub(crate) fn describe(&self) -> String {
         match Vec::from_iter(self.covered().iter().map(|ends| ends.join(" to "))).join(", and after a gap ") {
             spans if spans.is_empty() => "the archive covers no time yet".to_owned(),
-            spans => format!("the archive covers {spans}"),
+            spans => format!("the archive covers {spans}{}", self.describe_items().unwrap_or_default()),
         }
+    }
+
+    fn describe_items(&self) -> Option<String> {
+        let span = self.spans().rfind(|span| !span.bases.is_empty())?;
+        let Merging { modules, known, .. } = &span.merging;
+        let known_ms = known.items_ms.max(span.bases.first()?.from_ms);
+
+        let names = Vec::from_iter(modules.iter().map(String::as_str)).join(", ");
+        (!modules.is_empty() && self.is_far_behind(known_ms, span.reach.until_ms))
+            .then(|| format!(", but may lack writes to {names} since {}", time(known_ms)))
     }
 
     /// The time that has passed since then, without the jumps of the clocks.

@@ -2,7 +2,7 @@
 
 use super::super::files::sha256;
 use super::super::storage::{Place, is_unavailable};
-use super::{Archive, Link, Reach, damaged};
+use super::{Archive, Known, Link, Reach, damaged};
 use bytes::Bytes;
 use ringwork_cluster::backup::rows;
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
@@ -15,8 +15,9 @@ use std::ops::Range;
 
 pub(super) const SEGMENTS_IN_A_FOLDER: u64 = 1000;
 const CHECKSUM_BYTES: usize = 64;
-/// The key of the optional second row, which earlier releases skip.
-const ACCOUNTS: &[u8] = b"accounts";
+/// The keys of the optional further rows, which earlier releases skip.
+const METADATA: &[u8] = b"metadata";
+const ITEMS: &[u8] = b"items";
 
 /// A bucket is asked for about so much at once, so that a day of segments does not wait for each round trip.
 const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
@@ -29,9 +30,26 @@ struct Header {
     reach: Reach,
     writer: Option<String>,
     previous: Option<Link>,
-    accounts_segment: Option<u64>,
+    metadata_segment: Option<u64>,
     #[serde(default)]
-    accounts_until_ms: u64,
+    known_before: Known,
+    #[serde(default)]
+    is_untimed: bool,
+}
+
+/// What a step adds to an archive.
+#[derive(Default)]
+pub(crate) struct Contribution {
+    /// Rows whose keys are cuts, and whose values are rows of a backup.
+    pub(crate) changes: Bytes,
+    /// For each module that merges, a row with the rows of its items.
+    pub(crate) items: Bytes,
+    /// All users, settings and definitions, if any has changed.
+    pub(crate) metadata: Option<Vec<Entry>>,
+    /// See [`Segment::known_before`].
+    pub(crate) known_before: Known,
+    /// See [`Segment::is_untimed`].
+    pub(crate) is_untimed: bool,
 }
 
 pub(crate) struct Segment {
@@ -39,13 +57,15 @@ pub(crate) struct Segment {
     /// How far the archive reached with it.
     pub(crate) reach: Reach,
     pub(crate) link: Link,
-    /// The last segment up to this one that has the users and settings.
-    pub(crate) accounts_segment: Option<u64>,
-    /// Until when they were known to be unchanged.
-    pub(crate) accounts_until_ms: u64,
+    /// The last segment up to this one that has the metadata.
+    pub(crate) metadata_segment: Option<u64>,
+    /// What the archive had without this segment. Steps without changes have none, so only the next one can say that.
+    pub(crate) known_before: Known,
+    /// Its step has completed no cut, so its items and metadata may be later than `reach`.
+    pub(crate) is_untimed: bool,
     previous: Option<Link>,
     compressed: Bytes,
-    compressed_accounts: Option<Bytes>,
+    further_rows: Bytes,
 }
 
 /// The rows of a segment that have some cuts. A row without a value is removed.
@@ -63,16 +83,29 @@ fn decompress(compressed: &[u8]) -> Option<Bytes> {
 }
 
 impl Segment {
-    /// All users and settings of the cluster, for a segment that has them.
-    pub(crate) fn accounts(&self) -> Result<Vec<Entry>, CliError> {
-        let text = self.compressed_accounts.as_deref().and_then(decompress);
-        text.and_then(|text| serde_json::from_slice(&text).ok())
-            .ok_or_else(|| CliError::Failed(format!("the users in segment {} cannot be read", self.number)))
+    pub(crate) fn unreadable(&self, part: &str) -> CliError {
+        CliError::Failed(format!("the {part} of segment {} cannot be read", self.number))
+    }
+
+    fn further_row(&self, wanted: &[u8]) -> Option<Bytes> {
+        let mut rest = self.further_rows.clone();
+        std::iter::from_fn(|| rows::take(&mut rest)).find_map(|(key, value)| (key == wanted).then_some(value))
+    }
+
+    /// All users, settings and definitions of the cluster, for a segment that has them.
+    pub(crate) fn metadata(&self) -> Result<Vec<Entry>, CliError> {
+        let text = self.further_row(METADATA).as_deref().and_then(decompress);
+        text.and_then(|text| serde_json::from_slice(&text).ok()).ok_or_else(|| self.unreadable("metadata"))
+    }
+
+    /// See [`Contribution::items`].
+    pub(crate) fn items(&self) -> Result<Bytes, CliError> {
+        let items = self.further_row(ITEMS).map_or(Some(Bytes::new()), |compressed| decompress(&compressed));
+        items.ok_or_else(|| self.unreadable("items"))
     }
 
     pub(crate) fn changes(&self, cuts: &Range<u64>) -> Result<Changes, CliError> {
-        self.decode(cuts)
-            .ok_or_else(|| CliError::Failed(format!("the rows of segment {} cannot be read", self.number)))
+        self.decode(cuts).ok_or_else(|| self.unreadable("rows"))
     }
 
     fn decode(&self, cuts: &Range<u64>) -> Option<Changes> {
@@ -154,23 +187,27 @@ impl Archive {
         Link { next_segment: number + 1, checksum }
     }
 
-    /// `changes` are rows whose keys are cuts, and whose values are rows of a backup.
-    pub(crate) fn append(&mut self, changes: &[u8], accounts: Option<&[Entry]>) -> Result<(), CliError> {
+    pub(crate) fn append(&mut self, contribution: &Contribution) -> Result<(), CliError> {
+        let Contribution { changes, items, metadata, known_before, is_untimed } = contribution;
         let number = self.head.span.next_segment;
         let writer = self.head.writer_of(number).map(|writer| writer.name.clone());
-        let accounts_segment = accounts.map(|_| number).or(self.head.accounts_segment);
+        let metadata_segment = metadata.as_ref().map(|_| number).or(self.head.metadata_segment);
         let header = Header {
             reach: self.head.span.reach,
             writer,
             previous: self.head.last_link.clone(),
-            accounts_segment,
-            accounts_until_ms: self.head.accounts_until_ms,
+            metadata_segment,
+            known_before: *known_before,
+            is_untimed: *is_untimed,
         };
 
         let mut content = Vec::new();
         rows::put(&mut content, &encode(&header), &lz4_flex::block::compress_prepend_size(changes));
-        if let Some(accounts) = accounts {
-            rows::put(&mut content, ACCOUNTS, &lz4_flex::block::compress_prepend_size(&encode(&accounts)));
+        if let Some(metadata) = metadata {
+            rows::put(&mut content, METADATA, &lz4_flex::block::compress_prepend_size(&encode(metadata)));
+        }
+        if !items.is_empty() {
+            rows::put(&mut content, ITEMS, &lz4_flex::block::compress_prepend_size(items));
         }
 
         let link = self.link_of(number, &content);
@@ -179,7 +216,7 @@ impl Archive {
 
         self.head.span.next_segment += 1;
         self.head.last_link = Some(link);
-        self.head.accounts_segment = accounts_segment;
+        self.head.metadata_segment = metadata_segment;
         Ok(())
     }
 
@@ -199,19 +236,18 @@ impl Archive {
         let (header, compressed) =
             row.ok_or_else(|| damaged(&self.file_of(number), "it does not have its checksum"))?;
 
-        let Header { reach, writer, previous, accounts_segment, accounts_until_ms } =
+        let Header { reach, writer, previous, metadata_segment, known_before, is_untimed } =
             serde_json::from_slice(&header).map_err(|error| damaged(&self.file_of(number), error))?;
-        let compressed_accounts =
-            rows::take(&mut content).filter(|(key, _)| key == ACCOUNTS).map(|(_, value)| value);
         let segment = Segment {
             number,
             reach,
             link,
-            accounts_segment,
-            accounts_until_ms,
+            metadata_segment,
+            known_before,
+            is_untimed,
             previous,
             compressed,
-            compressed_accounts,
+            further_rows: content,
         };
 
         let is_of_other_writer =

@@ -1,20 +1,27 @@
-//! An archive is written under wrong clocks and restarts from older copies, and then its files are mixed up. Whatever
-//! can still be read from it must be the source's state at the time that the command prints.
+//! An archive is written under wrong clocks, restarts from older copies, and passes to restored clusters, while another
+//! cluster tries to write there. Then its files are mixed up. Whatever can still be read from it must be the source's
+//! state at the times that the command prints.
 
 use super::super::extract::{Extract, Selection};
 use super::super::files::{self, ModuleFiles};
+use super::super::saved::Saved;
+use super::super::times::{parse_time, time};
 use super::clock::{ArchiveClock, Stamp};
 use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use ringwork_cluster::backup::rows;
+use ringwork_replication::archive::{AGREED, DISPUTED, StepOutcome};
+use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::backup::protocol::{ArchiveCursor, StepTime};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const MODULE: &str = "calls";
+const MERGING: &str = "sets";
+const KEYS: usize = 3;
 const BEGUN_MS: u64 = 1_800_000_000_000;
 const HOUR_MS: i64 = 3_600_000;
 
@@ -30,6 +37,14 @@ enum Event {
     PutBack(Index),
     OwnClock(i64),
     BothClocks(i64),
+    /// The source writes once more, and its replicas lose the marks of all that is not archived.
+    LoseMarks,
+    /// A cluster that was restored from the archive replaces the source.
+    Replace,
+    /// Another cluster starts a service here. It may have been restored from an earlier state of the archive.
+    Intrude {
+        was_restored: bool,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -41,13 +56,18 @@ enum Accident {
     RollBack(Index),
 }
 
-/// A source that gets one call each second, which adds one row, and the service that archives it.
+/// A source that gets one call each second, and the service that archives it. A call adds a row to the module that does
+/// not merge, and its number to one of a few sets in the module that does.
 struct World {
     folder: tempfile::TempDir,
     archive: Archive,
     clock: ArchiveClock,
     /// For each call its cut, and the source's time at the end of its second.
     calls: Vec<(u64, u64)>,
+    /// The first call whose set is still marked.
+    first_marked: usize,
+    has_lost_marks: bool,
+    cluster: String,
     source_skew_ms: i64,
     own_skew_ms: i64,
     copies: Vec<Files>,
@@ -71,13 +91,22 @@ fn row_of(call: usize) -> Bytes {
     format!("{call:04}").into()
 }
 
+fn key_of(call: usize) -> [u8; 2] {
+    [0, (call % KEYS) as u8]
+}
+
+/// The set that a call has changed, as it was afterwards.
+fn set_after(call: usize) -> Bytes {
+    (call % KEYS..=call).step_by(KEYS).map(|member| u8::try_from(member).unwrap()).collect()
+}
+
 impl World {
     fn new() -> Self {
         // In memory, the many syncs take no time.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         fs::create_dir(folder.path().join("archive")).unwrap();
         let head = Head { module: MODULE.into(), asked_ms: BEGUN_MS, ..Head::default() };
-        let archive = Archive::take_over(&Place::on_disk(folder.path()), head).unwrap();
+        let archive = Archive::take_over(&Place::on_disk(folder.path()), head, None).unwrap();
 
         let clock = ArchiveClock::starting_at(BEGUN_MS);
         let mut world = Self {
@@ -85,6 +114,9 @@ impl World {
             archive,
             clock,
             calls: Vec::new(),
+            first_marked: 0,
+            has_lost_marks: false,
+            cluster: String::new(),
             source_skew_ms: 0,
             own_skew_ms: 0,
             copies: Vec::new(),
@@ -128,16 +160,50 @@ impl World {
         self.archive
             .head
             .advance(ArchiveCursor { complete_cut: cut + 1, ..ArchiveCursor::default() }, &reading);
-        self.archive.append(&changes, None).unwrap();
+
+        let known_before = self.archive.head.span.merging.known;
+        let items = self.take_marked(reading.asked_ms);
+        let contribution =
+            Contribution { changes: changes.into(), items, known_before, ..Contribution::default() };
+        self.archive.append(&contribution).unwrap();
         self.archive.save().unwrap();
+    }
+
+    /// In every third step the replicas differ, and each has only the last member of a set.
+    fn take_marked(&mut self, asked_ms: u64) -> Bytes {
+        let mut of_module = Vec::new();
+        for call in std::mem::replace(&mut self.first_marked, self.calls.len())..self.calls.len() {
+            let item = match self.calls.len() % 3 {
+                0 => vec![DISPUTED, call as u8],
+                _ => [&[AGREED], &set_after(call)[..]].concat(),
+            };
+            rows::put(&mut of_module, &key_of(call), &item);
+        }
+
+        let loss = std::mem::take(&mut self.has_lost_marks).then(String::new);
+        let outcome =
+            StepOutcome { modules: [MERGING.into()].into(), is_complete: true, loss, ..Default::default() };
+        self.archive.head.advance_items(outcome, asked_ms);
+        self.archive.head.span.merging.known.metadata_ms = asked_ms;
+
+        let mut items = Vec::new();
+        rows::put(&mut items, MERGING.as_bytes(), &of_module);
+        items.into()
     }
 
     fn full_backup(&mut self) {
         let segment = self.archive.head.span.next_segment;
         let directory = Directory::open(&self.root()).unwrap();
         let number = directory.numbers().unwrap().len() as u32 + 1;
-        let mut manifest =
-            Manifest { format: files::FORMAT, number, is_finished: true, ..Manifest::default() };
+        let losses = self.archive.head.span.merging.losses;
+        let mut manifest = Manifest {
+            format: files::FORMAT,
+            number,
+            is_finished: true,
+            cluster: self.cluster.clone(),
+            begun: time(self.time_ms(self.source_skew_ms)),
+            ..Manifest::default()
+        };
         directory.begin(&manifest).unwrap();
 
         let mut part = directory.part(&manifest, MODULE).unwrap();
@@ -146,15 +212,44 @@ impl World {
             MODULE.into(),
             ModuleFiles { parts: vec![part.finish(b"z").unwrap()], is_finished: true },
         );
+
+        let mut part = directory.part(&manifest, MERGING).unwrap();
+        let last_calls = self.calls.len().saturating_sub(KEYS)..self.calls.len();
+        for (key, set) in BTreeMap::from_iter(last_calls.map(|call| (key_of(call), set_after(call)))) {
+            part.add(&key, &[set]).unwrap();
+        }
+        let sets = ModuleFiles { parts: vec![part.finish(b"z").unwrap()], is_finished: true };
+        manifest.modules.insert(MERGING.into(), sets);
         directory.save(&manifest).unwrap();
 
         self.step();
-        self.archive.head.add_base(number, manifest.sha256(), segment);
+        self.archive.head.add_base(number, manifest.sha256(), segment, Some(losses));
         self.archive.save().unwrap();
     }
 
+    fn take_over(&self, cluster: &str, inherited: Option<&ArchivePosition>) -> Result<Archive, CliError> {
+        Archive::take_over(&self.root(), Head { cluster: cluster.into(), ..Head::default() }, inherited)
+    }
+
+    fn replace(&mut self) {
+        self.restore(None).unwrap();
+        let former = std::mem::replace(&mut self.cluster, format!("restored {}", self.calls.len()));
+        self.archive = self.take_over(&self.cluster, Some(&self.archive.head.position())).unwrap();
+        self.has_lost_marks = true;
+        self.step();
+        self.full_backup();
+
+        assert!(self.take_over(&former, None).is_err(), "the lost cluster comes back");
+    }
+
+    fn intrude(&mut self, was_restored: bool) {
+        let inherited = was_restored.then(|| self.archive.head.position());
+        self.step();
+        assert!(self.take_over("staging", inherited.as_ref()).is_err());
+    }
+
     fn restart(&mut self) {
-        self.archive = Archive::take_over(&self.root(), Head::default()).unwrap();
+        self.archive = self.take_over(&self.cluster, None).unwrap();
         self.clock = ArchiveClock::starting_at(BEGUN_MS.strict_add_signed(self.source_skew_ms));
         self.step();
     }
@@ -162,6 +257,8 @@ impl World {
     fn put_back(&mut self, copy: usize) {
         fs::remove_dir_all(self.folder.path()).unwrap();
         self.copies[copy].iter().for_each(|(path, content)| write(path, content));
+        self.cluster = Archive::require(&self.root()).unwrap().head.cluster;
+        self.has_lost_marks = true;
         self.restart();
     }
 
@@ -175,6 +272,14 @@ impl World {
                     self.restart();
                 }
                 Event::PutBack(copy) => self.put_back(1 + copy.index(self.copies.len() - 1)),
+                Event::LoseMarks => {
+                    self.call();
+                    self.first_marked = self.calls.len();
+                    self.has_lost_marks = true;
+                    self.step();
+                }
+                Event::Replace => self.replace(),
+                Event::Intrude { was_restored } => self.intrude(*was_restored),
                 Event::OwnClock(skew_ms) => self.own_skew_ms = *skew_ms,
                 Event::BothClocks(skew_ms) => {
                     (self.own_skew_ms, self.source_skew_ms) = (*skew_ms, *skew_ms);
@@ -206,6 +311,12 @@ impl World {
         }
     }
 
+    /// Whether a time is between the last step of a cluster and the first full backup of its replacement.
+    fn is_in_gap(&self, at_ms: u64) -> bool {
+        let spans = Vec::from_iter(self.archive.head.spans());
+        spans.windows(2).any(|pair| (pair[0].reach.until_ms + 1..pair[1].bases[0].from_ms).contains(&at_ms))
+    }
+
     /// Panics if a restore succeeds with another state than that of its time.
     fn restore(&self, at_ms: Option<u64>) -> Result<(), CliError> {
         let chosen = Chosen::of(&self.root(), None, at_ms)?;
@@ -214,10 +325,43 @@ impl World {
 
         let mut reader = extract.read(&[]).unwrap();
         let rows = Vec::from_iter(std::iter::from_fn(|| reader.next_if(|_| true).unwrap()));
-        let printed_ms = chosen.later.unwrap().1.at_ms;
+        let printed_ms = chosen.later.as_ref().unwrap().1.at_ms;
         assert_eq!(rows, Vec::from_iter((0..rows.len()).map(row_of)), "no call is skipped");
         assert_eq!(self.calls[rows.len() - 1].1, printed_ms, "the last call is that of the printed time");
         assert_eq!(at_ms.unwrap_or(printed_ms), printed_ms);
+        self.check_sets(&chosen, rows.len())
+    }
+
+    /// The sets have every call before their printed time, and none that the other module lacks.
+    fn check_sets(&self, chosen: &Chosen, restored_calls: usize) -> Result<(), CliError> {
+        let saved = Saved::of(chosen, &[(MERGING, &[])], &mut Progress::new())?;
+        let mut items = saved.items(MERGING, &[])?;
+        let mut members = std::collections::BTreeSet::new();
+        while let Some((key, copies)) = items.next()? {
+            let of_key = Vec::from_iter(copies.iter().flatten().map(|member| usize::from(*member)));
+            assert!(of_key.iter().all(|call| key == key_of(*call)[..]));
+            members.extend(of_key);
+        }
+        assert!(members.last() < Some(&restored_calls), "a set has a later call");
+
+        // After a jump of the clocks, a time does not say which calls came before it.
+        let Some((archive, point)) =
+            chosen.later.as_ref().filter(|(archive, _)| archive.head.jumps.is_empty())
+        else {
+            return Ok(());
+        };
+        let known_ms = parse_time(&chosen.time_of_items()).unwrap();
+        let promised = self.calls.iter().take(restored_calls).filter(|(_, ms)| *ms <= known_ms).count();
+        assert!(
+            (0..promised).all(|call| members.contains(&call)),
+            "{members:?} lack one of {promised} calls"
+        );
+
+        // Without a loss, the promise must not be an empty one.
+        let span = archive.head.spans().find(|span| span.number == point.span).unwrap();
+        let is_followed =
+            point.base.losses == Some(span.merging.losses) && point.at_ms > point.base.from_ms + 4000;
+        assert!(!is_followed || known_ms + 4000 >= point.at_ms, "the sets are far behind");
         Ok(())
     }
 }
@@ -231,6 +375,9 @@ fn event() -> impl Strategy<Value = Event> {
         2 => any::<Index>().prop_map(Event::PutBack),
         1 => skew().prop_map(Event::OwnClock),
         1 => skew().prop_map(Event::BothClocks),
+        1 => Just(Event::LoseMarks),
+        1 => Just(Event::Replace),
+        1 => any::<bool>().prop_map(|was_restored| Event::Intrude { was_restored }),
     ]
 }
 
@@ -263,16 +410,36 @@ proptest! {
 
         for at_ms in world.calls[1..].iter().map(|(_, ms)| Some(*ms)).chain([None]) {
             let restored = world.restore(at_ms);
-            prop_assert!(restored.is_ok() || !is_steady || !accidents.is_empty(), "{restored:?}");
+            let may_fail = !is_steady || !accidents.is_empty() || at_ms.is_some_and(|ms| world.is_in_gap(ms));
+            prop_assert!(restored.is_ok() || may_fail, "{restored:?}");
         }
     }
 }
 
 #[test]
-fn another_cluster_does_not_take_an_archive_over() {
-    let world = World::new();
-    let other = Head { cluster: "other".into(), ..Head::default() };
-    assert!(Archive::take_over(&world.root(), other).is_err());
+fn the_backups_of_a_replaced_cluster_expire_like_any_others() {
+    let mut world = World::new();
+    world.run(&[Event::Replace, Event::Restart(60)]);
+    assert!(world.archive.head.expire(Duration::from_secs(30)));
+
+    let directory = Directory::open(&world.root()).unwrap();
+    world.archive.remove_unused(&directory, u32::MAX).unwrap();
+    assert_eq!(directory.numbers().unwrap(), [2]);
+}
+
+#[test]
+fn lost_changes_are_reported_until_a_full_backup_has_them() {
+    let mut world = World::new();
+    let lack =
+        |world: &World, at_ms| Chosen::of(&world.root(), None, at_ms).unwrap().lack_of_items(&[MERGING]);
+    world.run(&[Event::Step, Event::LoseMarks, Event::Restart(20)]);
+    let in_the_hole_ms = world.time_ms(0);
+    assert!(
+        lack(&world, None).is_some() && world.archive.head.describe().contains("may lack writes to sets")
+    );
+
+    world.run(&[Event::FullBackup, Event::Step]);
+    assert_eq!([None, Some(in_the_hole_ms)].map(|at_ms| lack(&world, at_ms).is_some()), [false, true]);
 }
 
 #[test]

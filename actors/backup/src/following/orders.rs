@@ -6,9 +6,11 @@ use super::super::nodes::Nodes;
 use super::super::nodes::contents;
 use super::super::storage::{Place, is_unavailable};
 use super::super::{BackupArguments, JSON, warn};
-use super::module_of;
+use super::snapshot_module;
+use super::step::route_of;
 use ringwork_server::command::client::{CliError, write_line};
 use ringwork_server::command::progress::Progress;
+use ringwork_server::operate::backup::archive::STOP;
 use std::io::Write;
 use std::time::Duration;
 
@@ -110,7 +112,6 @@ pub(crate) async fn stop(
 
     let nodes = Nodes::new(&arguments.node.node, false)?;
     let cluster = nodes.insist(contents).await?;
-    let (_, route) = module_of(&cluster)?;
 
     // An archive must be stopped also when its files are lost.
     match Archive::require(root) {
@@ -122,7 +123,12 @@ pub(crate) async fn stop(
         Err(error) => warn(&format!("stopping whichever archive this cluster has, because of {error}")),
     }
 
-    nodes.post(&format!("{route}/stop"), JSON, Default::default()).await?;
+    if let Some(route) = snapshot_module(&cluster).and_then(route_of) {
+        nodes.post(&format!("{route}/stop"), JSON, Default::default()).await?;
+    }
+    if cluster.archive.has_merging_modules {
+        nodes.post(STOP, JSON, Default::default()).await?;
+    }
     write_line(
         output,
         if arguments.node.json { "{}" } else { "the cluster keeps no more changes for an archive" },

@@ -128,6 +128,14 @@ pub(crate) async fn run(arguments: &RestoreArguments, output: &mut dyn Write) ->
     let directory = Directory::open(&arguments.place()?)?;
     let (archive, point) = newest(&directory, arguments).await?;
 
+    if nodes.insist(contents).await?.archive.is_restoring {
+        return Err(CliError::Failed(
+            "this cluster waits for the restore of all its modules, and cannot be a standby; run the command without \
+             --follow and --finish"
+                .to_owned(),
+        ));
+    }
+
     let mut standby = Standby::claim(&nodes, &directory, archive, &point, true).await?;
     let was_sealed = standby.is_sealed;
     if was_sealed && !arguments.finish {

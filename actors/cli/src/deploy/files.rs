@@ -1,5 +1,6 @@
 //! The files for each orchestrator, made from the templates beside this one. In a template, `@NAME@` stands for a
 //! value. A line that ends with ` #?MODULE` is only for programs with that module, and ` #?!MODULE` for the others.
+//! ` #?s3` and ` #?!s3` ask in the same way whether the archive is in a bucket.
 
 macro_rules! template {
     ($name:literal) => {
@@ -42,6 +43,8 @@ pub struct File {
 pub struct Program {
     name: String,
     modules: Vec<&'static str>,
+    /// The address of the archive, unless it is on a volume.
+    bucket: Option<String>,
 }
 
 /// The machines of a cluster under systemd.
@@ -62,7 +65,17 @@ impl Program {
         Self {
             name: name.to_owned(),
             modules: OPTIONAL_MODULES.into_iter().filter(|it| has_command(it)).collect(),
+            bucket: None,
         }
+    }
+
+    pub(super) fn with_bucket(&self, bucket: Option<String>) -> Self {
+        Self { name: self.name.clone(), modules: self.modules.clone(), bucket }
+    }
+
+    /// Whether the program that the files build can use a bucket.
+    pub(super) fn has_s3(&self) -> bool {
+        self.name == RINGWORK || ringwork_backup::storage::HAS_S3
     }
 
     /// Its name in a form that images, Kubernetes objects and Linux users can have.
@@ -107,8 +120,12 @@ impl Program {
                 line.rsplit_once(" #?").map_or((line, None), |(line, it)| (line, Some(it)));
             let holds = |condition: &str| {
                 let module = condition.trim_start_matches('!');
-                debug_assert!(OPTIONAL_MODULES.contains(&module), "a template asks for {module}");
-                self.modules.contains(&module) != condition.starts_with('!')
+                debug_assert!(
+                    module == "s3" || OPTIONAL_MODULES.contains(&module),
+                    "a template asks for {module}"
+                );
+                let has_it = self.modules.contains(&module) || module == "s3" && self.bucket.is_some();
+                has_it != condition.starts_with('!')
             };
             if condition.is_none_or(holds) {
                 text.extend([line, "\n"]);
@@ -122,6 +139,7 @@ impl Program {
             ("PROGRAM", self.name.as_str()),
             ("NAME", &name),
             ("OUT", out),
+            ("BUCKET", self.bucket.as_deref().unwrap_or_default()),
             ("ROOT", &root),
             ("RUST", env!("CARGO_PKG_RUST_VERSION")),
             ("PROFILE", profile),
@@ -219,9 +237,10 @@ mod tests {
     }
 
     #[test]
-    fn no_marker_is_left_and_only_entities_get_an_archive() {
-        for has_entities in [false, true] {
-            let files = all_files(&Program::new("My_Shop", |module| has_entities && module == "entities"));
+    fn no_marker_is_left_and_every_program_gets_an_archive() {
+        for (has_entities, bucket) in [(false, None), (true, None), (false, Some("s3://b/shop"))] {
+            let program = Program::new("My_Shop", |module| has_entities && module == "entities");
+            let files = all_files(&program.with_bucket(bucket.map(str::to_owned)));
             for File { path, text } in &files {
                 let is_marker = |part: &str| part.starts_with(|first: char| first.is_ascii_uppercase());
                 assert!(!text.contains("#?") && !text.split('@').skip(1).any(is_marker), "{path}");
@@ -230,7 +249,8 @@ mod tests {
 
             let services = files.iter().filter(|file| !file.path.ends_with("alerts.yml"));
             let archives = services.filter(|file| file.text.contains("--follow")).count();
-            assert_eq!(archives, if has_entities { 3 } else { 0 });
+            let in_bucket = files.iter().filter(|file| file.text.contains("s3://b/shop")).count();
+            assert_eq!((archives, in_bucket), (3, if bucket.is_some() { 3 } else { 0 }));
         }
     }
 

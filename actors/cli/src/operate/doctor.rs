@@ -18,6 +18,7 @@ use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, json_line, printable, write_line,
 };
 use ringwork_server::command::table::{bytes, counted};
+use ringwork_server::operate::backup::archive::{self, ArchiveStatus};
 use ringwork_server::operate::disk::DiskState;
 use ringwork_server::operate::overview::{Overview, Report};
 use ringwork_server::operate::replication;
@@ -503,6 +504,14 @@ async fn verdicts_of(client: &NodeClient) -> Result<Option<Vec<verdicts::Finding
     }
 }
 
+/// Earlier releases lack the route, and it is closed while a node starts.
+async fn archive_of(client: &NodeClient) -> Result<ArchiveStatus, CliError> {
+    match client.get(archive::STATUS).await {
+        Err(CliError::Refused { status: 404 | 503, .. }) => Ok(ArchiveStatus::default()),
+        answer => understood(&answer?, client.url()),
+    }
+}
+
 /// A node finds out only after some seconds that a group has no leader, and never that none can be elected.
 async fn lost_groups(client: &NodeClient, overview: &Overview, is_safe: bool) -> Result<usize, CliError> {
     let all_answer = overview.reports.len() == overview.cluster.members.len() && overview.blocking.is_empty();
@@ -540,15 +549,19 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
     }
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
+    let archive = archive_of(&client).await?;
+    findings.check_archive(&archive);
     if arguments.production {
         let status = if has_entities { Some(client.get("/admin/entities").await?) } else { None };
-        findings
-            .check_production(&overview, status.is_some_and(|it| it["lags"]["archive_seconds"].is_null()));
+        let lacks_archive = status.is_some_and(|it| it["lags"]["archive_seconds"].is_null())
+            || archive.has_merging_modules && archive.lag_seconds.is_none();
+        findings.check_production(&overview, lacks_archive);
     }
     let Findings(findings) = findings;
 
     let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
     checks.extend(overview.reports.values().any(|report| report.visitors.is_some()).then_some("visitors"));
+    checks.extend((archive.is_restoring || archive.lag_seconds.is_some()).then_some("archive"));
     checks.extend(overview.replication.is_some().then_some("replication"));
     checks
         .extend(overview.reports.values().any(|report| report.automation.is_some()).then_some("automation"));

@@ -136,6 +136,11 @@ impl NodeCore {
     /// Allows an attempt of a job, unless another cluster may run it. The attempt counts as running while the result
     /// is held.
     pub(crate) fn begin_attempt(&self, module: &'static str) -> Option<Arc<()>> {
+        // The data of a restored job may not have arrived yet.
+        if self.metadata.restore().is_closed() {
+            return None;
+        }
+
         // Counted first. Whoever then sees a new job owner and no attempt knows that none will begin.
         let now = self.clock.moment();
         let (attempt, wait_until) = self.modules.links.of(module, |links| {

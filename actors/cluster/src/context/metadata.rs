@@ -5,6 +5,7 @@
 pub(crate) mod exchange;
 pub(crate) mod lease;
 
+use crate::context::archive::RestoreGate;
 use crate::context::cluster_record::{OwnSetup, PublishedRecord};
 use crate::context::node_core::NodeCore;
 use crate::context::refusal::AdministrationRefusal;
@@ -57,12 +58,17 @@ pub struct PublishedMetadata {
     awaited: Mutex<Option<ClusterId>>,
     is_being_stored: AtomicBool,
     pub(super) record: PublishedRecord,
+    restore: RestoreGate,
 }
 
 impl PublishedMetadata {
     /// Publishes `metadata`, for a node that has the features `own`.
     pub fn new(metadata: Metadata, origin: Origin, own: BTreeSet<String>, setup: OwnSetup) -> Self {
+        let restore = RestoreGate::default();
+        restore.follow(&metadata);
+
         Self {
+            restore,
             record: PublishedRecord::new(setup, &metadata),
             published: watch::Sender::new(Arc::new(metadata)),
             active: ArcSwap::default(),
@@ -73,6 +79,13 @@ impl PublishedMetadata {
             awaited: Mutex::new(None),
             is_being_stored: AtomicBool::new(false),
         }
+    }
+
+    /// Whether a restore keeps this node from serving.
+    #[doc(hidden)]
+    #[inline]
+    pub fn restore(&self) -> &RestoreGate {
+        &self.restore
     }
 
     /// The current metadata.
@@ -161,6 +174,7 @@ impl PublishedMetadata {
 
     pub(crate) fn publish(&self, metadata: Arc<Metadata>, active: BTreeSet<String>) {
         self.record.follow(&metadata);
+        self.restore.follow(&metadata);
         if **self.active.load() != active {
             tracing::info!(features = ?active, "cluster features changed");
             self.active.store(Arc::new(active));

@@ -20,8 +20,7 @@ use ringwork_http::front::input::{self, Query};
 use ringwork_http::front::openapi::{Api, number, text};
 use ringwork_http::front::{AppState, Problem, changes, only_post};
 use ringwork_server::modules::LoggedIn;
-use ringwork_server::operate::backup::OF_THE_CLUSTER;
-use ringwork_server::operate::backup::protocol::{ArchiveOrder, StandbyOrder, StepReport, StepTime, encode};
+use ringwork_server::operate::backup::protocol::{ArchiveOrder, StandbyOrder, StepTime, encode};
 use ringwork_server::operate::backup::routes::BINARY;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -111,7 +110,7 @@ fn partly(error: EntityError) -> Problem {
     }
 }
 
-/// The answer is a row with a report and the next cursor, and then rows whose keys are cuts.
+/// The answer is a row with the time and the next cursor, and then rows whose keys are cuts.
 async fn step(
     state: Data<AppState>,
     request: HttpRequest,
@@ -137,11 +136,9 @@ async fn step(
 
     let ended_ms = clock.wall_ms();
     let took_ms = clock.moment().saturating_sub(begun).as_micros().div_ceil(1000) as u64;
-    let accounts = state.core.metadata.current().only(|namespace| OF_THE_CLUSTER.contains(&namespace));
-    let report = StepReport { time: StepTime { ended_ms, took_ms }, accounts_digest: Some(accounts.stamp()) };
 
     let mut answer = Vec::new();
-    rows::put(&mut answer, &encode(&report), &encode(&cursor));
+    rows::put(&mut answer, &encode(&StepTime { ended_ms, took_ms }), &encode(&cursor));
     cuts.iter().for_each(|(cut, changes)| rows::put(&mut answer, &cut.to_be_bytes(), changes));
     Ok(HttpResponse::Ok().content_type(BINARY).body(answer))
 }

@@ -66,9 +66,12 @@ pub fn is_locked(state: &AppState) -> bool {
     metadata.is_lost() || has_certificate() && (metadata.is_in_doubt() || !security.is_required())
 }
 
-/// The refusal for requests to modules while the node lacks the metadata of its cluster. Their answer could be that an
-/// index does not exist, or they could write with the wrong properties.
-pub(super) fn without_metadata(state: &AppState) -> Option<Problem> {
+/// The refusal for requests to modules while the node lacks the metadata of its cluster, or the cluster its data. Their
+/// answer could be that an index does not exist, or they could write with the wrong properties.
+pub(super) fn without_data(state: &AppState) -> Option<Problem> {
+    if state.core.metadata.restore().is_closed() {
+        return Some(Problem::restoring());
+    }
     if state.core.metadata.is_confirmed() {
         return None;
     }
@@ -111,7 +114,8 @@ pub(super) fn access_request(
 /// Whether the routes of modules serve requests without a login.
 pub(super) fn is_open(state: &AppState) -> bool {
     // In this order: the settings are in force before the metadata counts as confirmed.
-    state.core.metadata.is_confirmed() && !state.security.is_required()
+    let metadata = &state.core.metadata;
+    metadata.is_confirmed() && !state.security.is_required() && !metadata.restore().is_closed()
 }
 
 /// Whether [`check`] has anything to do.
@@ -141,7 +145,7 @@ pub(super) async fn check(
     if let Some(visitors) = state.security.visitors()
         && Box::pin(guest::admit(state, visitors, request, exchange)).await?
     {
-        return without_metadata(state).map_or(Ok(()), Err);
+        return without_data(state).map_or(Ok(()), Err);
     }
 
     let (security, metadata) = (&state.security, &state.core.metadata);
@@ -175,7 +179,7 @@ pub(super) async fn check(
     if !metadata.is_confirmed() && (changes_security || !state.core.is_outside() && changes_cluster()) {
         return Err(Problem::unconfirmed());
     }
-    without_metadata(state).filter(|_| !is_for_operators(request)).map_or(Ok(()), Err)
+    without_data(state).filter(|_| !is_for_operators(request)).map_or(Ok(()), Err)
 }
 
 /// [`check`] for a plain request, on a node whose metadata is confirmed. It sets the request's user. With false,

@@ -307,7 +307,11 @@ pub(super) struct PlainAdmission<'a> {
 
 impl<'a> PlainAdmission<'a> {
     pub(super) fn is_possible(state: &AppState, exchange: &Exchange) -> bool {
-        state.core.metadata.is_confirmed() && !trace::is_on() && !shows_old_certificate(state, exchange)
+        let metadata = &state.core.metadata;
+        metadata.is_confirmed()
+            && !metadata.restore().is_closed()
+            && !trace::is_on()
+            && !shows_old_certificate(state, exchange)
     }
 
     pub(super) fn of(

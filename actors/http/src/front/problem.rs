@@ -303,6 +303,14 @@ impl Problem {
         problem
     }
 
+    /// 503: the cluster does not have its data yet.
+    pub(super) fn restoring() -> Self {
+        let detail = format!("the cluster serves when its restore is complete{NOTHING_WRITTEN}");
+        let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "restoring", "Not restored yet", detail);
+        problem.retry_after_s = RETRY_AFTER_SECONDS;
+        problem
+    }
+
     /// 503: some partitions have no reachable complete replica, so a listing would be incomplete.
     #[doc(hidden)]
     pub fn uncovered(detail: impl Into<String>) -> Self {

@@ -136,7 +136,7 @@ impl Session {
         let refusal = match state.door.enter() {
             _ if state.core.is_stopping() => Problem::refused(&Refusal::Stopping),
             _ if !state.ready.load(Ordering::Relaxed) => Problem::starting(),
-            _ if let Some(refusal) = access::without_metadata(state) => refusal,
+            _ if let Some(refusal) = access::without_data(state) => refusal,
             None => Problem::refused(&Refusal::Overloaded),
             Some(permit) => return Ok(Admitted { caller, places: (permit, Sending::of(&state.door)) }),
         };

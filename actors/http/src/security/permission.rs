@@ -226,9 +226,8 @@ fn of_route(classify: &[Classify], route: Route) -> Needed {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
         ["admin", "replication", "receive"] => Needed::new("admin.replicate", &[]),
-        ["admin", "restore", "items" | "history" | "links"] | ["admin", "restore", "entities", ..] => {
-            Needed::new("admin.restore", &[])
-        }
+        ["admin", "restore", "items" | "history" | "links" | "cluster"]
+        | ["admin", "restore", "entities", ..] => Needed::new("admin.restore", &[]),
         // The metadata has the users.
         ["admin", "restore", ..] => Needed::new("admin.users", &[]),
         ["openapi.json"] if reads => Needed::login(),

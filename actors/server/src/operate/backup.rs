@@ -1,8 +1,10 @@
 //! The node's side of `ringwork backup`, `restore`, `export` and `import`, and what modules declare for them.
 //!
 //! [`routes`] reads and merges items and metadata. [`origins`] notes which backup has brought an entry of the metadata.
+//! [`archive`] gives an archive its changes, and closes a cluster for its restore.
 //! [`history`] keeps one recovery from undoing another, and [`links`] keeps linked clusters in step with them.
 
+pub mod archive;
 pub mod history;
 pub mod last;
 pub mod links;
@@ -27,7 +29,8 @@ pub const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
 pub const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
 /// The namespaces that no backup needs. A restored link would send old data to its target.
-pub const NOT_BACKED_UP: [&str; 6] = [
+pub const NOT_BACKED_UP: [&str; 7] = [
+    ringwork_cluster::context::archive::NAMESPACE,
     cluster_record::NAMESPACE,
     origins::NAMESPACE,
     last::NAMESPACE,

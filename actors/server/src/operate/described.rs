@@ -147,6 +147,7 @@ fn data(api: &mut Api) {
         .query("items_min", number(0, 1), "With 1, the first item may be larger")
         .takes_bytes()
         .answers_with(200, Some("application/octet-stream"));
+    super::backup::archive::describe(api);
     api.route("POST /admin/backup/finished", "Notes that a backup is finished").answers::<LastBackup>(200);
     api.route("POST /admin/restore/items", "Merges items of a backup")
         .needs("service", service(), "The module")

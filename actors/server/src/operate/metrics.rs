@@ -8,7 +8,7 @@ use ringwork_cluster::outbox::failing;
 use ringwork_http::front::AppState;
 use ringwork_platform::metrics::Metrics;
 use ringwork_platform::{open_files, process};
-use ringwork_replication::Replication;
+use ringwork_replication::{Replication, archive};
 use std::sync::Arc;
 
 pub(super) async fn answer(state: web::Data<AppState>) -> HttpResponse {
@@ -32,6 +32,10 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     handoff_metrics::add_metrics(&core.handoff.snapshot(), &mut metrics);
     core.repair.add_metrics(&mut metrics);
     state.module::<Arc<Replication>>().iter().for_each(|links| links.add_metrics(&mut metrics));
+    let archive_lag = state.module::<Arc<Replication>>().ok().and_then(|links| archive::lag(links));
+    metrics
+        .gauge("archive_lag_seconds", "Lag of the archive for the modules that merge; 0 without one.")
+        .set(archive_lag.map_or(0, |lag| lag.as_secs()));
     failing::add_metrics(core, &mut metrics);
     super::quarantine::add_metrics(core, &mut metrics);
     metrics

@@ -47,9 +47,13 @@ impl Prepared {
         // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
         // module can take a path of the operators.
         let links = Box::new(operate::replication::Http::new(settings));
-        let operators = Module::without_vnodes()
-            .routes(operate::routes)
-            .state(|node| Some(node.start_replication(links)));
+        let production::RestoreSettings { await_restore } = settings.section();
+        let operators = Module::without_vnodes().routes(operate::routes).state(move |node| {
+            if await_restore {
+                node.core().metadata.restore().await_if_new();
+            }
+            Some(node.start_replication(links))
+        });
         let modules = modules.built_in(|_| operators);
         let (builder, hosted) =
             modules.host(member_builder(settings, options), settings).map_err(ServeError::Module)?;

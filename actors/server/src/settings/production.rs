@@ -10,6 +10,7 @@ use std::path::PathBuf;
 const DAY_SECONDS: u64 = 86_400;
 
 declare!(SettingsOfModule::of::<AutomationSettings>());
+declare!(SettingsOfModule::of::<RestoreSettings>());
 declare!(SettingsOfModule::of::<SecretSettings>());
 
 section! {
@@ -27,6 +28,16 @@ section! {
         /// restart or a repair. `forever` leaves the removal to an operator.
         remove_after: RetentionAge = RetentionAge::Forever,
             Kind::Age { min: Span::from_secs(10), max: Span::from_secs(365 * DAY_SECONDS) };
+    }
+}
+
+section! {
+    /// A cluster that replaces a lost one.
+    RestoreSettings at "cluster" {
+        /// Whether a new cluster refuses its clients until `ringwork restore` is complete, and then continues
+        /// the archive that it came from; see docs/disaster-recovery.md. Set it on all nodes. It has no effect
+        /// on a cluster that has been restored or backed up.
+        await_restore: bool = false, Kind::Flag;
     }
 }
 

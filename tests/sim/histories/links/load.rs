@@ -18,7 +18,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const MODULES: [&str; 3] = ["kv", "chat", "alarms"];
+pub const MODULES: [&str; 3] = ["kv", "chat", "alarms"];
 
 /// What was acknowledged.
 #[derive(Clone, Default)]

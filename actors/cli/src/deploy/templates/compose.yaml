@@ -27,6 +27,8 @@ x-environment: &environment
   RINGWORK__CLUSTER__ADDRESS: 0.0.0.0:8099
   RINGWORK__CLUSTER__SEEDS: n1:8099,n2:8099,n3:8099
   RINGWORK__CLUSTER__AUTOMATIC: "true"
+  # Set this variable for `up` to replace a lost cluster; see docs/disaster-recovery.md.
+  RINGWORK__CLUSTER__AWAIT_RESTORE:
   RINGWORK__SECURITY__REQUIRED: "true"
   RINGWORK__SECURITY__SECRET: /run/secrets
   # For commands in the container.
@@ -61,24 +63,24 @@ services:
     ports: ["127.0.0.1:8118:8098"]
     volumes: ["n3:/var/lib/@NAME@"]
 
-  # Copy this volume to another machine: it does not survive the loss of this one.
-  # Another path for the backups needs a volume, too. Files outside of one are lost with the container.
+  # Copy this volume to another machine: it does not survive the loss of this one. #?!s3
+  # Another path for the backups needs a volume, too. Files outside of one are lost with the container. #?!s3
   backup:
     <<: *program
-    command: [backup, /var/lib/@NAME@/archive, --follow] #?entities
-    entrypoint: [sh, -c, "@PROGRAM@ backup /var/lib/@NAME@/backups && sleep 1d"] #?!entities
+    command: [backup, /var/lib/@NAME@/archive, --follow] #?!s3
+    command: [backup, "@BUCKET@", --follow] #?s3
+    env_file: ./secret-s3.env #?s3
     init: true
     depends_on:
       n1: {condition: service_healthy}
     healthcheck:
       disable: true
     environment:
-      RINGWORK_NODE: https://n1:8098,https://n2:8098,https://n3:8098 #?entities
-      RINGWORK_NODE: https://n1:8098 #?!entities
+      RINGWORK_NODE: https://n1:8098,https://n2:8098,https://n3:8098
       RINGWORK_CERTIFICATES: /run/secrets
       RINGWORK_LOGIN_FILE: /run/secrets/backup-token
     secrets: [authority.pem, backup-token]
-    volumes: ["backup:/var/lib/@NAME@"]
+    volumes: ["backup:/var/lib/@NAME@"] #?!s3
 
   prometheus:
     image: prom/prometheus:v3.5.0
@@ -101,5 +103,5 @@ volumes:
   n1:
   n2:
   n3:
-  backup:
+  backup: #?!s3
   prometheus:

@@ -1,12 +1,15 @@
-//! The checks of the automation, and the checklist of docs/production.md.
+//! The checks of the automation and of the archive, and the checklist of docs/production.md.
 
 use super::Findings;
+use ringwork_server::operate::backup::archive::ArchiveStatus;
 use ringwork_server::operate::overview::{Overview, Report};
 use std::collections::BTreeSet;
 
 const COPIES_MIN: usize = 3;
 /// A daily backup may take some hours.
 const BACKUP_AGE_MS_MAX: u64 = 36 * 3_600_000;
+/// As in the alert rules.
+const ARCHIVE_LAG_SECONDS_MAX: u64 = 60;
 const SCRAPE_AGE_MS_MAX: u64 = 5 * 60_000;
 
 impl Findings {
@@ -40,7 +43,24 @@ impl Findings {
         }
     }
 
-    /// `lacks_archive` is true for a program with entities that keeps none.
+    pub(super) fn check_archive(&mut self, status: &ArchiveStatus) {
+        if status.is_restoring {
+            let found = match status.restore {
+                Some(_) => "the cluster refuses its clients, because its restore is not complete",
+                None => {
+                    "the cluster refuses its clients until it is restored, because of cluster.await_restore"
+                }
+            };
+            let advice = "run 'ringwork restore', unless that is running; see docs/disaster-recovery.md";
+            self.add("archive", true, found.to_owned(), advice);
+        } else if let Some(seconds) = status.lag_seconds.filter(|seconds| *seconds > ARCHIVE_LAG_SECONDS_MAX)
+        {
+            let advice = "see whether 'ringwork backup --follow' runs, and what it says";
+            self.add("archive", false, format!("it is {seconds} s behind"), advice);
+        }
+    }
+
+    /// `lacks_archive` is true if some modules have none.
     pub(super) fn check_production(&mut self, overview: &Overview, lacks_archive: bool) {
         let mut add = |is_problem, found: Option<String>, advice| {
             if let Some(found) = found {
@@ -62,7 +82,7 @@ impl Findings {
         let found = is_old.then(|| "no backup has finished in the last 36 hours".to_owned());
         add(true, found, "check the backup service; see docs/backup.md");
 
-        let found = lacks_archive.then(|| "the entities have no archive".to_owned());
+        let found = lacks_archive.then(|| "the cluster has no archive".to_owned());
         add(true, found, "check the backup service; see docs/archive.md");
 
         let unwatched =

@@ -1,6 +1,6 @@
-//! The change feeds of a vnode for links. Each follows one *group*: the keys that hash to one partition. It keeps a key
-//! marked until the link's target has confirmed its latest change. A feed with too many marks ends, and the next one
-//! compares everything. So an outage takes bounded space.
+//! The change feeds of a vnode for links and for the archive. Each follows one *group*: the keys that hash to one
+//! partition. It keeps a key marked until the target has confirmed its latest change. A feed with too many marks ends,
+//! and the next one compares everything. So an outage takes bounded space.
 //!
 //! The feed of a group's first replica is stored in the node's keyspace. A replica that stands in for it keeps its feed
 //! in memory.
@@ -13,6 +13,7 @@ use ringwork_core::handoff::dirty::Change;
 use ringwork_core::handoff::{DirtyKeys, GenerationId, Marked};
 use ringwork_core::ids::{ClusterId, Generation, Partition};
 use ringwork_core::knobs;
+use ringwork_core::limits::DIRTY_KEYS_MAX;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, OpenTree, StoreError, TreeSlot, Write, read_stored,
@@ -31,6 +32,12 @@ use tokio::sync::oneshot;
 const PREFIX: &str = "link.";
 /// The marks of one link and module on a node. Its partitions have equal shares.
 const MARKS_OF_A_NODE_MAX: usize = 1 << 19;
+
+/// A feed that begins now ends when it has more marks than this.
+pub fn marks_max(node: &NodeCore) -> usize {
+    let share = MARKS_OF_A_NODE_MAX / node.ring.load().state().held_by(node.id).count().max(1);
+    knobs::bound("marks of a feed of a link", share.min(DIRTY_KEYS_MAX))
+}
 
 /// The feed that a sender reads. If any of this differs from the vnode's feed, a new one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,9 +167,7 @@ impl LinkFeed {
         let count = Arc::new(AtomicUsize::new(dirty.len()));
         node.modules.links.show_marks(record.name.id, record.name.group, Arc::downgrade(&count));
 
-        let share = MARKS_OF_A_NODE_MAX / node.ring.load().state().held_by(node.id).count().max(1);
-        let marks_max = knobs::bound("marks of a feed of a link", share);
-        Self { record, rows, dirty, count, marks_max }
+        Self { record, rows, dirty, count, marks_max: marks_max(node) }
     }
 
     /// Returns whether the feed goes on.
@@ -171,7 +176,7 @@ impl LinkFeed {
         if marked == Marked::TooMany || self.dirty.len() > self.marks_max {
             tracing::info!(
                 partition = self.record.name.group.0,
-                "a link is far behind; it will compare all items"
+                "a link or the archive is far behind; it will read all items again"
             );
             writes.extend(self.rows.iter().map(|rows| rows.record(None)));
             return false;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The route that records the current time as the end of the last backup.
 pub const PATH: &str = "/admin/backup/finished";
-pub(super) const NAMESPACE: &str = "last-backup";
+pub(super) const NAMESPACE: &str = ringwork_cluster::context::archive::LAST_BACKUP;
 
 /// The last backup that was finished.
 #[derive(Serialize, Deserialize, JsonSchema)]

@@ -81,23 +81,13 @@ pub struct LogPlace {
     pub cut: u64,
 }
 
-/// When a node has answered an [`ArchiveOrder`].
+/// When a node has answered a step of an archive.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct StepTime {
     /// The node's wall clock at the end.
     pub ended_ms: u64,
     /// The time since the request, by its monotonic clock.
     pub took_ms: u64,
-}
-
-/// What a node reports with each step of an archive.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct StepReport {
-    /// Earlier releases send only these fields.
-    #[serde(flatten)]
-    pub time: StepTime,
-    /// It changes with the users and settings.
-    pub accounts_digest: Option<u64>,
 }
 
 /// Claims a standby, or records its progress.

@@ -1,5 +1,6 @@
 //! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
 
+use super::archive::{self, ArchiveStatus};
 use super::origins::{self, Origin};
 use super::{ACCOUNTS, NOT_BACKED_UP};
 use super::{history, last, links};
@@ -76,6 +77,9 @@ pub struct Contents {
     /// The modules that keep their data in the store. Earlier releases do not send this.
     #[serde(default)]
     pub durable: Vec<String>,
+    /// The cluster's archive and restore. Earlier releases do not send this.
+    #[serde(default)]
+    pub archive: ArchiveStatus,
 }
 
 /// An entry that has not changed since it was restored.
@@ -145,6 +149,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
     let read =
         async |state, request, payload| read(state, request, payload).await.unwrap_or_else(Problem::response);
     config
+        .configure(archive::routes)
         .service(only_get(
             CONTENTS,
             web::get().to(async |state, request| answer(contents(state, request).await)),
@@ -207,6 +212,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     let certificate = state.security.certificates().and_then(|own| own.current());
     let view = core.ring.load();
     Ok(Contents {
+        archive: ArchiveStatus::of(&state)?,
         durable: backup::durable_services(core).into_iter().map(str::to_owned).collect(),
         cluster: view.state().cluster().to_string(),
         partitions: view.size().count(),

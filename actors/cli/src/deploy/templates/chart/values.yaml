@@ -46,13 +46,17 @@ stopDelaySeconds: 10
 backup:
   enabled: true
   # Empty for a persistent volume. A path must be on that volume, which is at /var/lib/@NAME@.
-  # s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env`.
-  target: ""
+  # s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env` or `credentials`.
+  target: "@BUCKET@"
+  # A Secret with the variables for S3. Empty for none.
+  credentials: "" #?!s3
+  credentials: @NAME@-s3 #?s3
   env: []
   size: 50Gi
-  # For a point-in-time restore. #?entities
-  keep: 7d #?entities
-  schedule: "17 3 * * *" #?!entities
+  # For a point-in-time restore.
+  keep: 7d
+  # A cron schedule, such as "17 3 * * *", takes single backups instead of an archive. Nothing removes those. #?!entities
+  schedule: "" #?!entities
 
 monitoring:
   # `operator` creates a PodMonitor and a PrometheusRule, and `own` runs a Prometheus. `auto` takes the first if the

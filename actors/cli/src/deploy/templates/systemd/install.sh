@@ -2,6 +2,8 @@
 # Installs the program on all machines, or replaces it on one after the other. It needs ssh, and sudo without a password.
 #
 #   @OUT@/systemd/install.sh target/@PROFILE@/@PROGRAM@
+#
+# To replace a lost cluster, run it with RINGWORK__CLUSTER__AWAIT_RESTORE=true; see docs/disaster-recovery.md.
 set -eu
 program="$(realpath "${1:?name the program to install}")"
 cd "$(dirname "$0")"
@@ -12,6 +14,7 @@ operations="@OPERATIONS@"
 
 export RINGWORK_NODE="@FIRST_URL@" RINGWORK_CERTIFICATES=../secret
 unset RINGWORK_LOGIN RINGWORK_LOGIN_FILE
+await_restore="${RINGWORK__CLUSTER__AWAIT_RESTORE:-}"
 
 # put HOST FILE PATH MODE [GROUP]
 put() {
@@ -47,6 +50,10 @@ for host in $hosts; do
   for file in authority.pem authority-key.pem monitor-token backup-token; do
     put "$host" "../secret/$file" "/etc/@NAME@/secret/$file" 640 @NAME@
   done
+  if [ -n "$await_restore" ]; then
+    printf '[Service]\nEnvironment=RINGWORK__CLUSTER__AWAIT_RESTORE=%s\n' "$await_restore" |
+      put "$host" /dev/stdin /etc/systemd/system/@NAME@.service.d/await-restore.conf 644
+  fi
   start "$host" @NAME@
 done
 "$program" wait safe --timeout 1h
@@ -58,6 +65,7 @@ for file in authority.pem monitor-token backup-token; do
     *) put "$operations" "../secret/$file" "/etc/@NAME@/secret/$file" 600 ;;
   esac
 done
+put "$operations" ../secret-s3.env /etc/@NAME@/s3.env 600 #?s3
 start "$operations" @NAME@-backup
 
 put "$operations" prometheus.yml /etc/@NAME@/prometheus.yml 644

@@ -4,20 +4,32 @@ metadata:
   labels: {app: {{ $name }}-backup}
 spec:
   {{- include "pod" . | nindent 2 }}
-  restartPolicy: OnFailure #?!entities
+  {{- if .Values.backup.schedule }}
+  restartPolicy: OnFailure
+  {{- end }}
   containers:
     - name: backup
       image: {{ quote .Values.image }}
       command:
         - @PROGRAM@
         - backup
-        - {{ .Values.backup.target | default "/var/lib/@NAME@/archive" | quote }} #?entities
-        - {{ .Values.backup.target | default "/var/lib/@NAME@/backups" | quote }} #?!entities
-        - --follow #?entities
-        - --keep={{ .Values.backup.keep }} #?entities
+        {{- if .Values.backup.schedule }}
+        - {{ .Values.backup.target | default "/var/lib/@NAME@/backups" | quote }}
+        {{- else }}
+        - {{ .Values.backup.target | default "/var/lib/@NAME@/archive" | quote }}
+        - --follow
+        - --keep={{ .Values.backup.keep | default "7d" }}
+        {{- end }}
+      {{- with .Values.backup.credentials }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
       env:
-        - {name: RINGWORK_NODE, value: {{ include "addresses" (list . .Values.expectedNodes "https://" 8098) | quote }}} #?entities
-        - {name: RINGWORK_NODE, value: "https://{{ $name }}:8098"} #?!entities
+        {{- if .Values.backup.schedule }}
+        - {name: RINGWORK_NODE, value: "https://{{ $name }}:8098"}
+        {{- else }}
+        - {name: RINGWORK_NODE, value: {{ include "addresses" (list . .Values.expectedNodes "https://" 8098) | quote }}}
+        {{- end }}
         - {name: RINGWORK_CERTIFICATES, value: /etc/@NAME@/secret}
         - {name: RINGWORK_LOGIN_FILE, value: /etc/@NAME@/secret/backup-token}
         {{- range .Values.backup.env }}
@@ -45,26 +57,32 @@ spec:
 {{- include "requireOnVolume" (list "backup.target" .Values.backup.target) }}
 {{- end }}
 {{- $name := .Release.Name }}
-apiVersion: apps/v1 #?entities
-kind: Deployment #?entities
-apiVersion: batch/v1 #?!entities
-kind: CronJob #?!entities
+{{- if .Values.backup.schedule }}
+apiVersion: batch/v1
+kind: CronJob
 metadata:
   name: {{ $name }}-backup
 spec:
-  replicas: 1 #?entities
-  # An archive has one writer. #?entities
-  strategy: {type: Recreate} #?entities
-  selector: #?entities
-    matchLabels: {app: {{ $name }}-backup} #?entities
-  template: #?entities
-    {{- include "backup" . | nindent 4 }} #?entities
-  schedule: {{ quote .Values.backup.schedule }} #?!entities
-  concurrencyPolicy: Forbid #?!entities
-  jobTemplate: #?!entities
-    spec: #?!entities
-      template: #?!entities
-        {{- include "backup" . | nindent 8 }} #?!entities
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      template:
+        {{- include "backup" . | nindent 8 }}
+{{- else }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-backup
+spec:
+  replicas: 1
+  # An archive has one writer.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {app: {{ $name }}-backup}
+  template:
+    {{- include "backup" . | nindent 4 }}
+{{- end }}
 {{- if not (include "backupIsInS3" .) }}
 ---
 apiVersion: v1

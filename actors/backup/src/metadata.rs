@@ -1,10 +1,8 @@
-//! The users and settings of a cluster: how an archive follows them, and which of them a restore gets. The definitions
-//! of modules are not among them, because those have to fit the items of their full backup.
+//! The users, settings and definitions of a cluster: how an archive follows them, and which of them a restore gets.
 
 use super::archive::Chosen;
-use super::entries::{is_definition, is_removed_account};
+use super::entries::is_removed_account;
 use super::nodes::contents;
-use super::times::time;
 use super::warn;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, NodeClient, printable};
@@ -18,7 +16,7 @@ const NAMES_SHOWN_MAX: usize = 10;
 /// Reads them when a step has reported a change, and keeps them until a segment has them. Each read is a line in the
 /// audit log, so they are not polled.
 #[derive(Default)]
-pub(super) struct FollowedAccounts {
+pub(super) struct FollowedMetadata {
     reported_digest: Option<u64>,
     read_digest: Option<u64>,
     entries: Option<Vec<Entry>>,
@@ -26,19 +24,19 @@ pub(super) struct FollowedAccounts {
     is_failing: bool,
 }
 
-impl FollowedAccounts {
-    /// Nodes of earlier releases report none.
+impl FollowedMetadata {
+    /// `None` if the step has failed.
     pub(super) fn note_digest(&mut self, digest: Option<u64>) {
         self.reported_digest = digest;
     }
 
     /// Whether the archive has them as they were at the last step.
-    pub(super) fn are_archived(&self) -> bool {
+    pub(super) fn is_archived(&self) -> bool {
         self.is_archived && self.reported_digest.is_some() && self.reported_digest == self.read_digest
     }
 
-    /// To be called before a step, so that a segment has no later entries than its time. The changes of entities go on
-    /// if this fails.
+    /// To be called before a step, so that a segment has no later entries than its time. The other changes go on if
+    /// this fails.
     pub(super) async fn read_if_changed(&mut self, client: &NodeClient, cluster: &str) {
         if self.reported_digest.is_none() || self.reported_digest == self.read_digest {
             return;
@@ -46,23 +44,29 @@ impl FollowedAccounts {
 
         let answer = tokio::time::timeout(READ_WITHIN, contents(client)).await;
         let late = |_| Err(CliError::Failed(format!("{} does not answer", client.url())));
-        let mut entries = match answer.unwrap_or_else(late) {
+        let entries = match answer.unwrap_or_else(late) {
             Ok(found) if found.cluster == cluster => found.metadata,
             // The step refuses that node.
             Ok(_) => return,
             Err(error) => {
                 if !std::mem::replace(&mut self.is_failing, true) {
-                    warn(&format!("users and settings cannot be read, which is tried again: {error}"));
+                    warn(&format!(
+                        "users, settings and definitions cannot be read, which is tried again: {error}"
+                    ));
                 }
                 return;
             }
         };
 
-        entries.retain(|entry| !is_definition(entry));
         self.is_archived &= self.entries.as_ref() == Some(&entries);
         self.entries = Some(entries);
         self.read_digest = self.reported_digest;
         self.is_failing = false;
+    }
+
+    /// After a gap, the next segment has to have them again.
+    pub(super) fn forget_segments(&mut self) {
+        self.is_archived = false;
     }
 
     /// The entries, unless a segment has them. The caller has to store them.
@@ -73,26 +77,15 @@ impl FollowedAccounts {
 }
 
 impl Chosen {
-    /// The metadata of the backup, with the users and settings of the chosen time if the archive has those.
+    /// The metadata of the chosen time.
     pub(super) fn metadata(&self) -> Result<Vec<Entry>, CliError> {
-        let mut entries = self.directory.metadata(&self.manifest)?;
-
         // The backup has what an earlier segment has, which may have expired.
         if let Some((archive, point)) = &self.later
-            && let Some(number) = point.accounts_segment.filter(|number| *number >= point.base.segment)
+            && let Some(number) = point.metadata_segment.filter(|number| *number >= point.base.segment)
         {
-            entries.retain(is_definition);
-            entries.extend(archive.segment(number)?.accounts()?);
+            return archive.segment(number)?.metadata();
         }
-        Ok(entries)
-    }
-
-    /// The time until which all changes of users are known.
-    fn time_of_users(&self) -> String {
-        let archived_until = self.later.as_ref().map(|(_, point)| time(point.accounts_until_ms));
-
-        // Times in this form sort as text.
-        archived_until.unwrap_or_default().max(self.manifest.begun.clone())
+        self.directory.metadata(&self.manifest)
     }
 
     /// Names the users and roles that a restore adds, although they may have been removed or changed since.
@@ -105,7 +98,7 @@ impl Chosen {
             return;
         }
 
-        let at = self.time_of_users();
+        let at = self.time_of_metadata();
         let (shown, others) = names.split_at(names.len().min(NAMES_SHOWN_MAX));
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
         warn(&printable(&format!(

@@ -1,0 +1,97 @@
+//! The bucket of `deploy --backup`, and the file that gives the backup service its credentials.
+
+use ringwork_server::command::client::CliError;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// Beside the directory `secret`, because the nodes get all files of that, and must not be able to delete backups.
+pub(super) const CREDENTIALS_FILE: &str = "secret-s3.env";
+
+const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const OTHER_VARIABLES: [&str; 3] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL"];
+
+pub(super) fn checked_address(text: &str) -> Result<String, String> {
+    let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
+    let is_valid =
+        scheme.eq_ignore_ascii_case("s3") && !rest.starts_with('/') && super::is_plain(rest, "./_-");
+    let wrong = || "write s3://BUCKET/PREFIX, of ASCII letters, digits, '.', '_', '-' and '/'".to_owned();
+    is_valid.then(|| format!("s3://{rest}")).ok_or_else(wrong)
+}
+
+/// The content of the file, from the variables that `variable` finds.
+fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+    let variable =
+        |name| variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
+    if variable("AWS_SESSION_TOKEN").is_some() {
+        return Err("the keys in AWS_SESSION_TOKEN expire; give the backup service lasting ones".to_owned());
+    }
+    if KEYS.into_iter().any(|name| variable(name).is_none()) {
+        return Err(format!("set {} for the backup service", KEYS.join(" and ")));
+    }
+
+    let mut text = String::new();
+    for (name, value) in
+        KEYS.into_iter().chain(OTHER_VARIABLES).filter_map(|name| Some((name, variable(name)?)))
+    {
+        // Compose, kubectl, systemd and shells each have their own rules for quoting.
+        if !value
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "+/=:._-@,".contains(character))
+        {
+            return Err(format!("{name} has characters that would need quoting"));
+        }
+        text += &format!("{name}={value}\n");
+    }
+    Ok(text)
+}
+
+/// Copies the credentials from the environment into a file, unless that exists. Returns whether it has.
+pub(super) fn store_credentials(file: &Path) -> Result<bool, CliError> {
+    if file.exists() {
+        return Ok(false);
+    }
+    let text = credentials(|name| std::env::var(name).ok())
+        .map_err(|why| CliError::Usage(format!("--backup: {why}, or write {} yourself", file.display())))?;
+
+    let write = || {
+        file.parent().map(std::fs::create_dir_all).transpose()?;
+        std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(file)?
+            .write_all(text.as_bytes())
+    };
+    match write() {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(CliError::Failed(format!("{} cannot be written: {error}", file.display()))),
+        Ok(()) => Ok(true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_keys_without_quoting_are_copied() {
+        let of = |further: (&str, &str)| {
+            let all = [further, (KEYS[0], "id"), (KEYS[1], "a+b/c\r\n")];
+            credentials(|name| all.iter().find(|(its, _)| *its == name).map(|(_, value)| (*value).to_owned()))
+        };
+        let expected = "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a+b/c\nAWS_REGION=eu\n";
+        assert_eq!(of(("AWS_REGION", "eu")).as_deref(), Ok(expected));
+        for wrong in [("AWS_SESSION_TOKEN", "t"), (KEYS[0], ""), ("AWS_REGION", "a $b")] {
+            assert!(of(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn an_address_needs_no_quoting() {
+        assert_eq!(checked_address(" S3://backups/shop").as_deref(), Ok("s3://backups/shop"));
+        assert!(
+            ["/srv/backups", "s3://", "s3:///a", "s3://a b"].iter().all(|it| checked_address(it).is_err())
+        );
+    }
+}
