@@ -27,6 +27,8 @@ x-environment: &environment
   RINGWORK__CLUSTER__ADDRESS: 0.0.0.0:8099
   RINGWORK__CLUSTER__SEEDS: n1:8099,n2:8099,n3:8099
   RINGWORK__CLUSTER__AUTOMATIC: "true"
+  # Set this variable for `up` to replace a lost cluster; see docs/disaster-recovery.md.
+  RINGWORK__CLUSTER__AWAIT_RESTORE:
   RINGWORK__SECURITY__REQUIRED: "true"
   RINGWORK__SECURITY__SECRET: /run/secrets
   # For commands in the container.
@@ -65,14 +67,14 @@ services:
   # Another path for the backups needs a volume, too. Files outside of one are lost with the container.
   backup:
     <<: *program
-    entrypoint: [sh, -c, "ringwork backup /var/lib/ringwork/backups && sleep 1d"]
+    command: [backup, /var/lib/ringwork/archive, --follow]
     init: true
     depends_on:
       n1: {condition: service_healthy}
     healthcheck:
       disable: true
     environment:
-      RINGWORK_NODE: https://n1:8098
+      RINGWORK_NODE: https://n1:8098,https://n2:8098,https://n3:8098
       RINGWORK_CERTIFICATES: /run/secrets
       RINGWORK_LOGIN_FILE: /run/secrets/backup-token
     secrets: [authority.pem, backup-token]

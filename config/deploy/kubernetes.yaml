@@ -294,12 +294,12 @@ data:
               summary: "{{ $labels.instance }} has keys that outgrow a limit, or cannot be indexed or migrated."
               description: "The command 'doctor' names them."
           - alert: RingworkArchiveLags
-            expr: ringwork_entity_archive_lag_seconds > 60
+            expr: ringwork_entity_archive_lag_seconds > 60 or ringwork_archive_lag_seconds > 60
             for: 2m
             labels:
               severity: warning
             annotations:
-              summary: "The archive of the entities of {{ $labels.instance }} is behind."
+              summary: "The archive of {{ $labels.instance }} is behind."
               description: "See whether the command 'backup --follow' runs, and what it says."
           - alert: RingworkEntityStandbyLags
             expr: ringwork_entity_standby_lag_seconds > 60
@@ -395,6 +395,67 @@ spec:
     - {name: http, port: 8098}
     - {name: protobuf, port: 8087}
 ---
+# Source: ringwork/templates/backup.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: ringwork-backup
+spec:
+  replicas: 1
+  # An archive has one writer.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {app: ringwork-backup}
+  template:
+    metadata:
+      labels: {app: ringwork-backup}
+    spec:
+      automountServiceAccountToken: false
+      # Kubernetes would set variables such as RINGWORK_PORT for the services.
+      enableServiceLinks: false
+      imagePullSecrets: []
+      nodeSelector: {}
+      tolerations: []
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: backup
+          image: "ringwork:0.4.0"
+          command:
+            - ringwork
+            - backup
+            - "/var/lib/ringwork/archive"
+            - --follow
+            - --keep=7d
+          env:
+            - {name: RINGWORK_NODE, value: "https://ringwork-0.ringwork-nodes:8098,https://ringwork-1.ringwork-nodes:8098,https://ringwork-2.ringwork-nodes:8098"}
+            - {name: RINGWORK_CERTIFICATES, value: /etc/ringwork/secret}
+            - {name: RINGWORK_LOGIN_FILE, value: /etc/ringwork/secret/backup-token}
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secret, mountPath: /etc/ringwork/secret, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            - {name: backup, mountPath: /var/lib/ringwork}
+      volumes:
+        - name: secret
+          secret:
+            secretName: ringwork
+            defaultMode: 0440
+            items:
+              - {key: authority.pem, path: authority.pem}
+              - {key: backup-token, path: backup-token}
+        - {name: tmp, emptyDir: {}}
+        - {name: backup, persistentVolumeClaim: {claimName: ringwork-backup}}
+---
 # Source: ringwork/templates/monitoring.yaml
 # It keeps its samples only while its pod exists. To see it: kubectl port-forward deployment/ringwork-prometheus 9090
 apiVersion: apps/v1
@@ -409,7 +470,7 @@ spec:
     metadata:
       labels: {app: ringwork-prometheus}
       annotations:
-        checksum/config: "38577858ab5890807022d5d991df8600d55604f68d2818a28a26e3aa817fd1de"
+        checksum/config: "4c2535bac4353c3c9496a77751d66a63de7d3dc6baa0a2d96fd687113b09f311"
     spec:
       automountServiceAccountToken: false
       # Kubernetes would set variables such as RINGWORK_PORT for the services.
@@ -563,62 +624,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
----
-# Source: ringwork/templates/backup.yaml
-apiVersion: batch/v1
-kind: CronJob
-metadata:
-  name: ringwork-backup
-spec:
-  schedule: "17 3 * * *"
-  concurrencyPolicy: Forbid
-  jobTemplate:
-    spec:
-      template:
-        metadata:
-          labels: {app: ringwork-backup}
-        spec:
-          automountServiceAccountToken: false
-          # Kubernetes would set variables such as RINGWORK_PORT for the services.
-          enableServiceLinks: false
-          imagePullSecrets: []
-          nodeSelector: {}
-          tolerations: []
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 10001
-            fsGroup: 10001
-            fsGroupChangePolicy: OnRootMismatch
-            seccompProfile: {type: RuntimeDefault}
-          restartPolicy: OnFailure
-          containers:
-            - name: backup
-              image: "ringwork:0.4.0"
-              command:
-                - ringwork
-                - backup
-                - "/var/lib/ringwork/backups"
-              env:
-                - {name: RINGWORK_NODE, value: "https://ringwork:8098"}
-                - {name: RINGWORK_CERTIFICATES, value: /etc/ringwork/secret}
-                - {name: RINGWORK_LOGIN_FILE, value: /etc/ringwork/secret/backup-token}
-              resources:
-                requests: {cpu: 100m, memory: 256Mi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
-              volumeMounts:
-                - {name: secret, mountPath: /etc/ringwork/secret, readOnly: true}
-                - {name: tmp, mountPath: /tmp}
-                - {name: backup, mountPath: /var/lib/ringwork}
-          volumes:
-            - name: secret
-              secret:
-                secretName: ringwork
-                defaultMode: 0440
-                items:
-                  - {key: authority.pem, path: authority.pem}
-                  - {key: backup-token, path: backup-token}
-            - {name: tmp, emptyDir: {}}
-            - {name: backup, persistentVolumeClaim: {claimName: ringwork-backup}}

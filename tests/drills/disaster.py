@@ -428,6 +428,24 @@ def an_interrupted_restore(case: Case) -> None:
     require(len(new.first.run("export", "--from", case.address).splitlines()) == 3, "the archive does not go on")
 
 
+def a_program_without_a_module(case: Case) -> None:
+    old = case.site(has_entities=True)
+    write_all(old.first, "real", ["chat", "sums", "tallies"])
+    old.follow("--interval", "200ms")
+    old.next_second()
+    old.destroy()
+
+    whole, part = (case.site(awaits_restore=True).first for _ in range(2))
+    says(whole, ["restore", case.address], "leave it out with --as-is", 1)
+    says(whole, ["restore", case.address, "--as-is"], "entities is left out")
+    expect(whole, ["chat", "sums"], real=True)
+
+    says(part, ["restore", case.address, "--only", "module:sums"], "goes on refusing")
+    require(not write(part, "chat", "early"), "a part has opened the cluster")
+    part.run("restore", case.address, "--only", "module:chat", "--as-is")
+    expect(part, ["chat", "sums"], real=True)
+
+
 def entities_come_and_fail(case: Case) -> None:
     site = case.site(3)
     site.follow("--interval", "200ms")
@@ -469,6 +487,7 @@ CASES: list[Callable[[Case], None]] = [
     items_larger_than_a_step,
     a_copy_does_not_continue_the_archive,
     an_interrupted_restore,
+    a_program_without_a_module,
     entities_come_and_fail,
     an_idle_cluster,
 ]

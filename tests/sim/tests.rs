@@ -15,7 +15,7 @@ use std::time::Duration;
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
 /// The same for the history check.
-const HISTORY_REGRESSIONS: [(&str, &str, u64); 31] = [
+const HISTORY_REGRESSIONS: [(&str, &str, u64); 32] = [
     ("late_send_at_start_stays_deleted", "chat", 3_600_359),
     ("delete_by_query_at_start_keeps_new_version", "search", 3_600_035),
     ("absence_right_after_join_is_noticed", "kv", 3_600_315),
@@ -34,6 +34,7 @@ const HISTORY_REGRESSIONS: [(&str, &str, u64); 31] = [
     ("rollback_of_data_types", "rollback", 0),
     ("rollback_of_items", "rollback", 1),
     ("archive_has_every_write", "archive", 0),
+    ("restored_tombstone_deletes_although_expired", "archive-expiry", 0),
     ("linked_clusters_become_equal", "links", 0),
     ("links_outlast_recoveries_at_one_site", "link-recoveries", 0),
     ("links_outlast_recoveries_at_the_other", "link-recoveries", 1),

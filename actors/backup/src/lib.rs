@@ -190,8 +190,9 @@ pub struct RestoreArguments {
     /// Fail over: let a standby catch up, then promote it. With --follow, it waits for 'entities close' at the source.
     #[arg(long, conflicts_with_all = NOT_FOR_STANDBYS)]
     finish: bool,
-    /// Serve although a gap or a damaged file keeps the standby from catching up, or the source has later calls.
-    #[arg(long, requires = "finish", conflicts_with_all = ["follow", "at"], conflicts_with_all = NOT_FOR_STANDBYS)]
+    /// Serve although something is missing: modules that the cluster lacks, or all but --only. With --finish: what a
+    /// gap or a damaged file keeps from the standby, or the later calls of its source.
+    #[arg(long, conflicts_with_all = ["follow", "recovery"])]
     as_is: bool,
     /// Restore only module:NAME, or a part that a module offers. May be repeated.
     #[arg(long, value_name = "KIND:NAME")]
@@ -363,6 +364,11 @@ pub async fn restore(
     modules: Modules,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
+    if arguments.as_is && arguments.finish && arguments.at.is_some() {
+        return Err(CliError::Usage(
+            "--finish --as-is serves what the standby has, and cannot be used with --at".into(),
+        ));
+    }
     if arguments.follow || arguments.finish {
         return standby::failover::run(&arguments, output).await;
     }

@@ -44,8 +44,8 @@ impl FollowedMetadata {
 
         let answer = tokio::time::timeout(READ_WITHIN, contents(client)).await;
         let late = |_| Err(CliError::Failed(format!("{} does not answer", client.url())));
-        let entries = match answer.unwrap_or_else(late) {
-            Ok(found) if found.cluster == cluster => found.metadata,
+        let (entries, digest) = match answer.unwrap_or_else(late) {
+            Ok(found) if found.cluster == cluster => (found.metadata, found.metadata_digest),
             // The step refuses that node.
             Ok(_) => return,
             Err(error) => {
@@ -60,7 +60,8 @@ impl FollowedMetadata {
 
         self.is_archived &= self.entries.as_ref() == Some(&entries);
         self.entries = Some(entries);
-        self.read_digest = self.reported_digest;
+        // The node may be behind the one that has reported the change.
+        self.read_digest = digest;
         self.is_failing = false;
     }
 

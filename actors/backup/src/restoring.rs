@@ -34,6 +34,7 @@ use tokio::task::JoinHandle;
 
 /// Less than the 1 MiB that nginx accepts by default. Only a larger item makes a larger batch.
 const BATCH_BYTES: usize = 1_000_000;
+const TOMBSTONE_BYTES_MAX: usize = 32 * 1024;
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
 
 /// What a restore has done.
@@ -164,7 +165,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     let mut progress = Progress::new();
     let saved = Saved::of(&chosen, &wanted.parts(), &mut progress)?;
     let lack_of_items = chosen.lack_of_items(&wanted.merging_modules());
-    let merging_modules = wanted.merging_modules().join(", ");
+    let mut merging_modules = Vec::from_iter(wanted.merging_modules().into_iter().map(str::to_owned));
 
     let later = later
         .as_ref()
@@ -178,13 +179,17 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         }
     }
 
-    if let Some((module, _)) =
-        wanted.prefixes.iter().find(|(module, _)| !cluster.services.iter().any(|has| has == module))
-    {
-        return Err(CliError::Failed(format!(
-            "the cluster has no module {module}; switch it on, or use --only"
-        )));
+    let is_lacked = |(module, _): &(&str, _)| !cluster.services.iter().any(|has| has == module);
+    for (module, _) in wanted.prefixes.extract_if(.., is_lacked) {
+        if !arguments.as_is {
+            return Err(CliError::Failed(format!(
+                "the cluster has no module {module}; switch it on, or use --only, or leave it out with --as-is"
+            )));
+        }
+        warn(&format!("{module} is left out, because the cluster does not have that module"));
     }
+    let later = later.filter(|(archive, _)| cluster.services.contains(&archive.head.module));
+    merging_modules.retain(|module| cluster.services.contains(module));
     if !arguments.only.is_empty() && wanted.prefixes.is_empty() {
         return Err(CliError::Failed(format!(
             "backup {} has no items of {}",
@@ -239,7 +244,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         at: None,
         changes_until: (chosen.later.is_some() && !merging_modules.is_empty())
             .then(|| chosen.time_of_items()),
-        merging_modules,
+        merging_modules: merging_modules.join(", "),
         has_opened: closes,
         items: 0,
         metadata_entries: changes.written.len(),
@@ -295,10 +300,10 @@ async fn closes_cluster(
 ) -> Result<bool, CliError> {
     let is_whole = arguments.only.is_empty();
     if cluster.archive.is_restoring {
-        if !is_whole {
-            warn("the cluster goes on refusing its clients, until a restore without --only is complete");
+        if !is_whole && !arguments.as_is {
+            warn("the cluster goes on refusing its clients; with --as-is it would serve after this part");
         }
-        return Ok(is_whole);
+        return Ok(is_whole || arguments.as_is);
     }
 
     // Nodes of earlier releases cannot be closed, and report no modules here.
@@ -417,9 +422,7 @@ async fn send_items(
         }
 
         *count += 1;
-        for copy in copies {
-            batches.add(&copy).await?;
-        }
+        batches.add_copies(&copies).await?;
         progress.show(|| format!("restoring {module}: {count} items so far"));
     }
     batches.finish().await
@@ -441,11 +444,34 @@ impl<'a> Batches<'a> {
     }
 
     pub(super) async fn add(&mut self, item: &[u8]) -> Result<(), CliError> {
-        if !self.batch.is_empty() && self.batch.len() + item.len() > BATCH_BYTES {
+        self.add_together(&[item]).await
+    }
+
+    /// Adds the copies of one key. The node joins those that come together, which an expired tombstone needs to have
+    /// any effect. So the last copy comes with each other one, if it is small enough to be a tombstone.
+    async fn add_copies(&mut self, copies: &[Bytes]) -> Result<(), CliError> {
+        match copies {
+            [others @ .., last] if !others.is_empty() && last.len() <= TOMBSTONE_BYTES_MAX => {
+                for copy in others {
+                    self.add_together(&[copy, last]).await?;
+                }
+            }
+            _ => {
+                for copy in copies {
+                    self.add(copy).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_together(&mut self, items: &[&[u8]]) -> Result<(), CliError> {
+        let bytes: usize = items.iter().map(|item| item.len()).sum();
+        if !self.batch.is_empty() && self.batch.len() + bytes > BATCH_BYTES {
             self.flush().await?;
         }
 
-        rows::put(&mut self.batch, &[], item);
+        items.iter().for_each(|item| rows::put(&mut self.batch, &[], item));
         if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush().await }
     }
 

@@ -44,6 +44,8 @@ pub(super) struct Saved<'a> {
     directory: &'a Directory,
     chain: Vec<Manifest>,
     changes: Option<Extract>,
+    /// The copies up to this number were read before the backup had ended.
+    last_during_backup: u64,
 }
 
 impl<'a> Saved<'a> {
@@ -60,17 +62,22 @@ impl<'a> Saved<'a> {
 
         let has_changes = |(module, _): &(&str, _)| super::snapshots::SnapshotModule::of(module).is_none();
         let Some((archive, point)) = chosen.later.as_ref().filter(|_| parts.iter().any(has_changes)) else {
-            return Ok(Self { directory, chain, changes: None });
+            return Ok(Self { directory, chain, changes: None, last_during_backup: 0 });
         };
 
         let mut changes = Extract::empty()?;
         let mut copies = 0;
+        let mut last_during_backup = 0;
         for segment in archive.segments(point.base.segment..point.items_end_segment) {
-            add_segment(&mut changes, &segment?, parts, &mut copies)?;
+            let segment = segment?;
+            add_segment(&mut changes, &segment, parts, &mut copies)?;
+            if point.base.link.as_ref().is_none_or(|link| segment.number < link.next_segment) {
+                last_during_backup = copies;
+            }
             progress.show(|| format!("reading the archive: {copies} changes so far"));
         }
         changes.flush()?;
-        Ok(Self { directory, chain, changes: Some(changes) })
+        Ok(Self { directory, chain, changes: Some(changes), last_during_backup })
     }
 
     /// The items of a module from a key on.
@@ -86,6 +93,7 @@ impl<'a> Saved<'a> {
             module: sortable(module, &[]),
             next_change: None,
             agreed: None,
+            last_during_backup: self.last_during_backup,
         };
         items.read_change()?;
         Ok(items)
@@ -136,6 +144,7 @@ pub(super) struct SavedItems {
     next_change: Option<(Bytes, Bytes)>,
     /// The key and the number of the last copy that all replicas had.
     agreed: Option<(Bytes, u64)>,
+    last_during_backup: u64,
 }
 
 impl SavedItems {
@@ -166,13 +175,19 @@ impl SavedItems {
         of_base.into_iter().chain(self.next_change.as_ref().map(|(key, _)| key)).min()
     }
 
-    /// The next copies of one key. If they are very many, the next call has the same key.
+    /// The next copies of one key, the oldest first. If they are very many, the next call has the same key.
     pub(super) fn next_part(&mut self) -> Result<Option<Copies>, CliError> {
         let Some(key) = self.next_key().cloned() else { return Ok(None) };
 
         let mut copies = Vec::new();
         if let Some((_, of_base)) = self.next_of_base.take_if(|(next, _)| *next == key) {
-            copies = of_base;
+            // A later state replaces the backup's. A merge would be wrong if the key has been deleted in between, and
+            // the replicas have forgotten that.
+            let is_replaced =
+                |(its_key, number): &(Bytes, u64)| *its_key == key && *number > self.last_during_backup;
+            if !self.agreed.as_ref().is_some_and(is_replaced) {
+                copies = of_base;
+            }
             self.next_of_base = self.base.next()?;
         }
 
@@ -183,7 +198,6 @@ impl SavedItems {
             self.read_change()?;
         }
 
-        copies.sort();
         copies.dedup();
         Ok(Some((key, copies)))
     }
@@ -201,6 +215,9 @@ impl SavedItems {
             }
             copies.extend(self.next_part()?.into_iter().flat_map(|(_, further)| further));
         }
+
+        copies.sort();
+        copies.dedup();
         Ok(Some((key, copies)))
     }
 }

@@ -162,6 +162,17 @@ pub(crate) fn run(
         }
     };
 
+    let directory = Path::new(&out);
+    match &arguments.backup {
+        Some(_) if arguments.force => {}
+        Some(address) => bucket::refuse_kept_target(directory, &files, address)?,
+        None if arguments.force && Path::new(&credentials).exists() => {
+            return Err(CliError::Usage(format!(
+                "this would move the archive from its bucket to a volume; repeat --backup, or remove {credentials}"
+            )));
+        }
+        None => {}
+    }
     if arguments.backup.is_some() {
         let verb = if bucket::store_credentials(Path::new(&credentials))? { "wrote" } else { "kept " };
         write_line(
@@ -170,7 +181,6 @@ pub(crate) fn run(
         )?;
     }
 
-    let directory = Path::new(&out);
     for file in &files {
         let path = directory.join(&file.path);
         let line = match write(directory, file, arguments.force)? {

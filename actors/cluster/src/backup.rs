@@ -177,15 +177,13 @@ async fn sort_by_replica(
     let size = node.ring.load().size();
     let sorted = node.spawner.on_pool_in_turn(move || {
         let mut by_replica: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
-        for (first, item) in
-            service.first_partitions(&items, size).map_err(BackupError::Wrong)?.into_iter().zip(&items)
-        {
+        for (first, item) in service.place_items(items, size).map_err(BackupError::Wrong)? {
             let replicas = (0..copies).map(|step| size.clockwise(first, step));
             let mut replicas = replicas.filter(|replica| is_wanted(*replica)).peekable();
             replicas
                 .peek()
                 .ok_or_else(|| BackupError::Unavailable("no replica of an item can take it".to_owned()))?;
-            replicas.for_each(|replica| rows::put(by_replica.entry(replica).or_default(), row_key, item));
+            replicas.for_each(|replica| rows::put(by_replica.entry(replica).or_default(), row_key, &item));
         }
         Ok(by_replica)
     });
@@ -374,6 +372,30 @@ pub(crate) fn with_later_changes<V: Vnode>(
         Ok(())
     })?;
     Ok(items)
+}
+
+/// Joins neighbouring copies of a key, and finds the partition in which the preference list of each item begins. A vnode
+/// drops an expired tombstone, so one that arrived alone would not delete the value beside it.
+pub(crate) fn place_items<V: Vnode>(
+    items: Vec<Bytes>,
+    size: RingSize,
+) -> Result<Vec<(Partition, Bytes)>, String> {
+    let mut placed = Vec::with_capacity(items.len());
+    let keyed = decode_items::<V>(&items)?.into_iter().map(|item| (item.key(), item));
+
+    let mut rest = keyed.zip(items).peekable();
+    while let Some(((key, mut item), encoded)) = rest.next() {
+        let mut encoded = Some(encoded);
+        while let Some(((_, copy), _)) = rest.next_if(|((next, _), _)| *next == key) {
+            item =
+                catch_unwind(AssertUnwindSafe(|| item.join(copy))).map_err(|_| "the module has panicked")?;
+            encoded = None;
+        }
+
+        let encoded = encoded.or_else(|| encode_item(&item)).ok_or("an item cannot be encoded")?;
+        placed.push((size.partition_of(&KeyHash::of(V::SERVICE, item.routing_key())), encoded));
+    }
+    Ok(placed)
 }
 
 /// The partition in which the preference list of each item begins.

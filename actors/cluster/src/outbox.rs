@@ -110,6 +110,10 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
         backup::first_partitions::<V>(items, size)
     }
 
+    fn place_items(&self, items: Vec<Bytes>, size: RingSize) -> Result<Vec<(Partition, Bytes)>, String> {
+        backup::place_items::<V>(items, size)
+    }
+
     fn with_later_changes(&self, partition: Partition, items: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
         backup::with_later_changes::<V>(&self.node, partition, items)
     }

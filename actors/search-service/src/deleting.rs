@@ -104,7 +104,10 @@ pub(super) async fn sweep(calls: Calls) {
     let mut metadata = core.metadata.subscribe();
     let mut waits_until = core.clock.moment();
     while !core.is_stopping() {
-        let deleted = directory::deleted(&core.metadata.current());
+        // During a restore, the documents arrive after the note of their deletion.
+        let mut deleted = directory::deleted(&core.metadata.current());
+        deleted.retain(|_| !core.metadata.restore().is_closed());
+
         let mut pause = SWEEP_EVERY;
         for prefix in deleted.into_iter().filter(|_| searching::nodes(&core).first() == Some(&core.id)) {
             // A contact from just before a pause must not count after it, so a link has to work for a while.

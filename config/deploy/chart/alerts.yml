@@ -243,12 +243,12 @@ groups:
           summary: "{{ $labels.instance }} has keys that outgrow a limit, or cannot be indexed or migrated."
           description: "The command 'doctor' names them."
       - alert: RingworkArchiveLags
-        expr: ringwork_entity_archive_lag_seconds > 60
+        expr: ringwork_entity_archive_lag_seconds > 60 or ringwork_archive_lag_seconds > 60
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "The archive of the entities of {{ $labels.instance }} is behind."
+          summary: "The archive of {{ $labels.instance }} is behind."
           description: "See whether the command 'backup --follow' runs, and what it says."
       - alert: RingworkEntityStandbyLags
         expr: ringwork_entity_standby_lag_seconds > 60

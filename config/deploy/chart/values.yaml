@@ -46,11 +46,16 @@ stopDelaySeconds: 10
 backup:
   enabled: true
   # Empty for a persistent volume. A path must be on that volume, which is at /var/lib/ringwork.
-  # s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env`.
+  # s3://BUCKET/PREFIX needs a program with the feature s3, and the credentials in `env` or `credentials`.
   target: ""
+  # A Secret with the variables for S3. Empty for none.
+  credentials: ""
   env: []
   size: 50Gi
-  schedule: "17 3 * * *"
+  # For a point-in-time restore.
+  keep: 7d
+  # A cron schedule, such as "17 3 * * *", takes single backups instead of an archive. Nothing removes those.
+  schedule: ""
 
 monitoring:
   # `operator` creates a PodMonitor and a PrometheusRule, and `own` runs a Prometheus. `auto` takes the first if the

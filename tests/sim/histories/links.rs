@@ -24,8 +24,9 @@ use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
 use std::time::Duration;
 
 /// The names for `--history`.
-pub const ALL: [&str; 13] = [
+pub const ALL: [&str; 14] = [
     "archive",
+    "archive-expiry",
     "links",
     "link-recoveries",
     "link-jobs",
@@ -61,13 +62,14 @@ const TEN_DAYS: Duration = Duration::from_secs(10 * 86_400);
 
 pub fn run(name: &str, seed: u64, readable: bool) -> Report {
     let plans = [0, 1].map(|site| plan(name, seed, site));
-    let forgets_soon = matches!(name, "link-expiry" | "link-early-takeover");
+    let forgets_soon = matches!(name, "archive-expiry" | "link-expiry" | "link-early-takeover");
     let tombstone_keep = if forgets_soon { Duration::from_secs(60) } else { TEN_DAYS };
     knobs::shrink((matches!(name, "links" | "archive") && seed % 3 == 1).then_some(seed));
 
     let name = name.to_owned();
     let report = sites::run(plans, tombstone_keep, readable, async move |sites| match name.as_str() {
         "archive" => archive::run(sites).await,
+        "archive-expiry" => archive::expired_tombstone(sites).await,
         "link-recoveries" => all_recoveries(sites, seed as usize % 2).await,
         "link-jobs" => jobs_run_once(sites).await,
         "link-job-data" => job_data(sites).await,

@@ -428,6 +428,26 @@ fn the_backups_of_a_replaced_cluster_expire_like_any_others() {
 }
 
 #[test]
+fn a_later_state_of_all_replicas_replaces_that_of_the_backup() {
+    let mut world = World::new();
+    let mut copies_after = |flag: u8, item: &[u8]| {
+        let [mut of_module, mut items] = [Vec::new(), Vec::new()];
+        rows::put(&mut of_module, &key_of(0), &[&[flag], item].concat());
+        rows::put(&mut items, MERGING.as_bytes(), &of_module);
+        world.archive.append(&Contribution { items: items.into(), ..Contribution::default() }).unwrap();
+        world.archive.save().unwrap();
+
+        let chosen = Chosen::of(&world.root(), None, None).unwrap();
+        let saved = Saved::of(&chosen, &[(MERGING, &[])], &mut Progress::new()).unwrap();
+        saved.items(MERGING, &[]).unwrap().next_part().unwrap().unwrap().1
+    };
+
+    assert_eq!(copies_after(DISPUTED, b"deleted"), [set_after(0), "deleted".into()]);
+    assert_eq!(copies_after(AGREED, b"created again"), ["created again"]);
+    assert_eq!(copies_after(DISPUTED, b"added"), ["created again", "added"]);
+}
+
+#[test]
 fn lost_changes_are_reported_until_a_full_backup_has_them() {
     let mut world = World::new();
     let lack =

@@ -1,5 +1,6 @@
 //! The bucket of `deploy --backup`, and the file that gives the backup service its credentials.
 
+use super::File;
 use ringwork_server::command::client::CliError;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,6 +18,22 @@ pub(super) fn checked_address(text: &str) -> Result<String, String> {
         scheme.eq_ignore_ascii_case("s3") && !rest.starts_with('/') && super::is_plain(rest, "./_-");
     let wrong = || "write s3://BUCKET/PREFIX, of ASCII letters, digits, '.', '_', '-' and '/'".to_owned();
     is_valid.then(|| format!("s3://{rest}")).ok_or_else(wrong)
+}
+
+/// Refuses to keep a file that would send the archive elsewhere, because that may be another cluster's.
+pub(super) fn refuse_kept_target(directory: &Path, files: &[File], address: &str) -> Result<(), CliError> {
+    let names_it =
+        |text: &str| text.split([' ', '"', '\'', ',', ']', '\r', '\n']).any(|word| word == address);
+    let mut paths = files.iter().filter(|file| names_it(&file.text)).map(|file| directory.join(&file.path));
+
+    match paths.find(|path| std::fs::read_to_string(path).is_ok_and(|kept| !names_it(&kept))) {
+        Some(path) => Err(CliError::Usage(format!(
+            "{} keeps the archive elsewhere than in {address}; replace it with --force, or write the files of a \
+             second cluster with --out",
+            path.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The content of the file, from the variables that `variable` finds.
@@ -85,6 +102,18 @@ mod tests {
         for wrong in [("AWS_SESSION_TOKEN", "t"), (KEYS[0], ""), ("AWS_REGION", "a $b")] {
             assert!(of(wrong).is_err(), "{wrong:?}");
         }
+    }
+
+    #[test]
+    fn a_file_with_another_target_is_not_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let file =
+            |address| File { path: "service".to_owned(), text: format!("backup \"{address}\" --follow\n") };
+        let is_kept = |address| refuse_kept_target(directory.path(), &[file(address)], address).is_ok();
+        assert!(is_kept("s3://b/shop"));
+
+        std::fs::write(directory.path().join("service"), "backup s3://b/shop --follow --keep 30d").unwrap();
+        assert!(is_kept("s3://b/shop") && !is_kept("s3://b/sho") && !is_kept("s3://b/shop-test"));
     }
 
     #[test]

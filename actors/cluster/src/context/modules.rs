@@ -78,6 +78,8 @@ pub trait Reachable: Any + Send + Sync {
     fn read_items(&self, partition: Partition, from: &[u8], size: (usize, bool)) -> Result<Page, String>;
     /// The partition in which the preference list of each encoded item begins.
     fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String>;
+    /// Joins neighbouring copies of a key. Each item comes with the partition in which its preference list begins.
+    fn place_items(&self, items: Vec<Bytes>, size: RingSize) -> Result<Vec<(Partition, Bytes)>, String>;
     /// Merges encoded items into a replica on this node.
     fn merge_items(
         self: Arc<Self>,

@@ -10,6 +10,7 @@ mod change_feed;
 mod committed_reads;
 mod handoff;
 pub mod link_feed;
+mod link_marks;
 mod listing;
 mod trees;
 mod turn_host;

@@ -12,7 +12,9 @@ pub(crate) struct Replica {
     pub(super) is_trusted: bool,
     /// The archive has not yet stored a step for which this feed ran.
     pub(super) is_fresh: bool,
-    /// The replica lacks no hints or transfers, and this step has all its marked items.
+    /// The replica lacks no hints or transfers.
+    pub(super) is_complete: bool,
+    /// It is complete, and this step has all its marked items.
     pub(super) is_drained: bool,
     /// It was compared with the other replicas since the archive has asked for that. `None` without anti-entropy.
     pub(super) is_compared: Option<bool>,
@@ -71,8 +73,13 @@ mod tests {
     use super::Coverage::*;
     use super::*;
 
-    const NEW: Replica =
-        Replica { is_trusted: false, is_fresh: false, is_drained: true, is_compared: Some(false) };
+    const NEW: Replica = Replica {
+        is_trusted: false,
+        is_fresh: false,
+        is_complete: true,
+        is_drained: true,
+        is_compared: Some(false),
+    };
     const TRUSTED: Replica = Replica { is_trusted: true, ..NEW };
     const FRESH: Replica = Replica { is_fresh: true, ..NEW };
 

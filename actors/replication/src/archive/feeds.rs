@@ -165,6 +165,7 @@ impl Feeds {
             let replica = Replica {
                 is_trusted: feed.is_trusted,
                 is_fresh: feed.is_fresh,
+                is_complete: complete.contains(&of_replica),
                 is_drained: is_whole && complete.contains(&of_replica),
                 is_compared: compares.then(|| compared.contains(&of_replica)),
             };

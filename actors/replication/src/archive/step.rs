@@ -40,10 +40,13 @@ impl Group {
         // The pages are sorted, so this only merges them.
         all.sort();
 
+        // Replicas that are being rebuilt can agree on a part of an item.
+        let has_complete_replica = self.replicas.values().any(|replica| replica.is_complete);
         let mut value = Vec::new();
         for equal in all.chunk_by(|one, other| one == other) {
             let (key, item) = &equal[0];
-            let is_agreed = equal.len() >= self.pages.len() && 2 * equal.len() > copies;
+            let is_agreed =
+                has_complete_replica && equal.len() >= self.pages.len() && 2 * equal.len() > copies;
 
             value.clear();
             value.push(if is_agreed { AGREED } else { DISPUTED });

@@ -4,16 +4,32 @@ metadata:
   labels: {app: {{ $name }}-backup}
 spec:
   {{- include "pod" . | nindent 2 }}
+  {{- if .Values.backup.schedule }}
   restartPolicy: OnFailure
+  {{- end }}
   containers:
     - name: backup
       image: {{ quote .Values.image }}
       command:
         - ringwork
         - backup
+        {{- if .Values.backup.schedule }}
         - {{ .Values.backup.target | default "/var/lib/ringwork/backups" | quote }}
+        {{- else }}
+        - {{ .Values.backup.target | default "/var/lib/ringwork/archive" | quote }}
+        - --follow
+        - --keep={{ .Values.backup.keep | default "7d" }}
+        {{- end }}
+      {{- with .Values.backup.credentials }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
       env:
+        {{- if .Values.backup.schedule }}
         - {name: RINGWORK_NODE, value: "https://{{ $name }}:8098"}
+        {{- else }}
+        - {name: RINGWORK_NODE, value: {{ include "addresses" (list . .Values.expectedNodes "https://" 8098) | quote }}}
+        {{- end }}
         - {name: RINGWORK_CERTIFICATES, value: /etc/ringwork/secret}
         - {name: RINGWORK_LOGIN_FILE, value: /etc/ringwork/secret/backup-token}
         {{- range .Values.backup.env }}
@@ -41,6 +57,7 @@ spec:
 {{- include "requireOnVolume" (list "backup.target" .Values.backup.target) }}
 {{- end }}
 {{- $name := .Release.Name }}
+{{- if .Values.backup.schedule }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -52,6 +69,20 @@ spec:
     spec:
       template:
         {{- include "backup" . | nindent 8 }}
+{{- else }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}-backup
+spec:
+  replicas: 1
+  # An archive has one writer.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {app: {{ $name }}-backup}
+  template:
+    {{- include "backup" . | nindent 4 }}
+{{- end }}
 {{- if not (include "backupIsInS3" .) }}
 ---
 apiVersion: v1

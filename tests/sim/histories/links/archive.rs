@@ -236,3 +236,19 @@ pub async fn run(sites: &Sites) -> Checked {
     load.check_writes(1).await?;
     load.check_equal().await
 }
+
+/// A value and its tombstone are restored when that has expired.
+pub async fn expired_tombstone(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    let saved = async || sites.until("the replicas agree", async || load.items(0, "kv").await).await;
+    load.put(0, "old").await;
+    let value = saved().await?;
+    load.delete(0, "old").await;
+    let copies = Vec::from_iter(saved().await?.into_values().chain(value.into_values()));
+    require(copies.len() == 2, "the tombstone was not read")?;
+
+    pass(200_000).await;
+    let merge = sites.call(1, async move |calls, _| backup::restore(&calls.core().node, "kv", copies).await);
+    merge.await?.map_err(|error| error.to_string())?;
+    require(!load.has(1, "old").await?, "a deleted object has come back")
+}

@@ -5,12 +5,13 @@
 //! The feed of a group's first replica is stored in the node's keyspace. A replica that stands in for it keeps its feed
 //! in memory.
 
+use super::link_marks::Marks;
 use crate::context::links::MarkCount;
 use crate::context::node_core::NodeCore;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::handoff::GenerationId;
 use ringwork_core::handoff::dirty::Change;
-use ringwork_core::handoff::{DirtyKeys, GenerationId, Marked};
 use ringwork_core::ids::{ClusterId, Generation, Partition};
 use ringwork_core::knobs;
 use ringwork_core::limits::DIRTY_KEYS_MAX;
@@ -157,13 +158,13 @@ impl FeedRows {
 struct LinkFeed {
     record: FeedRecord,
     rows: Option<FeedRows>,
-    dirty: DirtyKeys,
+    dirty: Marks,
     count: Arc<AtomicUsize>,
     marks_max: usize,
 }
 
 impl LinkFeed {
-    fn new(node: &NodeCore, record: FeedRecord, rows: Option<FeedRows>, dirty: DirtyKeys) -> Self {
+    fn new(node: &NodeCore, record: FeedRecord, rows: Option<FeedRows>, dirty: Marks) -> Self {
         let count = Arc::new(AtomicUsize::new(dirty.len()));
         node.modules.links.show_marks(record.name.id, record.name.group, Arc::downgrade(&count));
 
@@ -172,8 +173,8 @@ impl LinkFeed {
 
     /// Returns whether the feed goes on.
     fn mark(&mut self, key: &[u8], writes: &mut Vec<Write>) -> bool {
-        let marked = self.dirty.mark(key.to_vec());
-        if marked == Marked::TooMany || self.dirty.len() > self.marks_max {
+        let is_new = self.dirty.mark(key);
+        if self.dirty.len() > self.marks_max {
             tracing::info!(
                 partition = self.record.name.group.0,
                 "a link or the archive is far behind; it will read all items again"
@@ -182,7 +183,7 @@ impl LinkFeed {
             return false;
         }
 
-        if marked == Marked::New {
+        if is_new {
             writes.extend(self.rows.iter().map(|rows| rows.marks.write(key, true)));
             self.count.store(self.dirty.len(), Ordering::Release);
         }
@@ -212,11 +213,10 @@ impl LinkFeeds {
         for rows in FeedRows::all(&own, service, Some(partition))? {
             let Some(value) = own.tree.get(rows.record_key.as_bytes())? else { continue };
             let record = read_stored::<FeedRecord>("the record of a link's feed", &value)?;
-            let keys = rows.marks.keys(&own)?;
-            let count = keys.len();
-            let dirty = DirtyKeys::found(keys);
+            let mut dirty = Marks::default();
+            rows.marks.keys(&own)?.iter().for_each(|key| _ = dirty.mark(key));
 
-            match record.filter(|record| record.generation == generation && dirty.len() == count) {
+            match record.filter(|record| record.generation == generation) {
                 Some(record) => feeds.push(LinkFeed::new(node, record, Some(rows), dirty)),
                 None => node.storage.submit(vec![rows.record(None)], false, |_| {}),
             }
@@ -259,13 +259,12 @@ impl LinkFeeds {
             None => self.begin(node, name, is_in_memory)?,
         };
 
-        let feed = &mut self.feeds[index];
-        feed.dirty.begin_session();
+        let feed = &self.feeds[index];
         Ok(LinkChanges {
             run: Arc::downgrade(&feed.count),
             generation: self.generation.map(|live| live.number).unwrap_or_default(),
             comparison: feed.record.comparison.clone(),
-            keys: feed.dirty.fetch(usize::MAX),
+            keys: feed.dirty.sorted(),
             items,
         })
     }
@@ -281,7 +280,7 @@ impl LinkFeeds {
 
         self.end(name.id, name.group);
         let record = FeedRecord { name, generation: self.generation, comparison: Comparison::first() };
-        self.feeds.push(LinkFeed::new(node, record, rows, DirtyKeys::default()));
+        self.feeds.push(LinkFeed::new(node, record, rows, Marks::default()));
         Ok(self.feeds.len() - 1)
     }
 
@@ -292,18 +291,19 @@ impl LinkFeeds {
         };
         let feed = &mut self.feeds[index];
         if planted(Mutant::UnmarkChangedKey) {
-            let mut later = feed.dirty.fetch(usize::MAX);
+            let mut later = feed.dirty.sorted();
             later.retain(|(changed, _)| keys.iter().any(|(key, _)| key == changed));
             keys.extend(later);
         }
 
         let mut writes = Vec::with_capacity(keys.len());
         for (key, change) in keys {
-            if feed.dirty.acknowledged(&key, change) {
+            if feed.dirty.unmark(&key, change) {
                 writes.extend(feed.rows.iter().map(|rows| rows.marks.write(&key, false)));
             }
         }
         feed.count.store(feed.dirty.len(), Ordering::Release);
+        feed.dirty.shrink();
 
         if !refused.iter().all(|key| feed.mark(key, &mut writes)) {
             self.feeds.remove(index);

@@ -10,6 +10,7 @@ use ringwork_cluster::context::archive::{ArchivePosition, Recorded, Restore};
 use ringwork_cluster::context::metadata;
 use ringwork_cluster::context::node_core::NodeCore;
 use ringwork_cluster::context::refusal::AdministrationRefusal;
+use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_http::front::changes::{answer, needed, nothing};
 use ringwork_http::front::input::{self, Query};
@@ -122,6 +123,11 @@ fn status(state: Data<AppState>, request: HttpRequest) -> Result<ArchiveStatus, 
     ArchiveStatus::of(&state)
 }
 
+/// Identifies the users, settings and definitions. It is equal on all nodes that have the same.
+pub(super) fn digest_of(metadata: &Metadata) -> u64 {
+    metadata.only(|namespace| !NOT_BACKED_UP.contains(&namespace)).stamp()
+}
+
 fn check_names(node: &NodeCore, cluster: &str, archive: &str) -> Result<(), Problem> {
     let why = match () {
         () if cluster != node.ring.load().state().cluster().to_string() => {
@@ -158,12 +164,11 @@ async fn step(
     .unzip();
 
     let took_ms = node.clock.moment().saturating_sub(begun).as_micros().div_ceil(1000) as u64;
-    let backed_up = node.metadata.current().only(|namespace| !NOT_BACKED_UP.contains(&namespace));
     let snapshot_module = backup::services(node).into_iter().find(|name| name.starts_with(SNAPSHOT_MARK));
     let report = StepReport {
         time: StepTime { ended_ms: node.clock.wall_ms(), took_ms },
         status: ArchiveStatus::of(&state)?,
-        metadata_digest: backed_up.stamp(),
+        metadata_digest: digest_of(&node.metadata.current()),
         snapshot_module: snapshot_module.map(str::to_owned),
         outcome,
     };

@@ -80,6 +80,8 @@ pub struct Contents {
     /// The cluster's archive and restore. Earlier releases do not send this.
     #[serde(default)]
     pub archive: ArchiveStatus,
+    /// It changes with `metadata`. Earlier releases do not send this.
+    pub metadata_digest: Option<u64>,
 }
 
 /// An entry that has not changed since it was restored.
@@ -213,6 +215,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     let view = core.ring.load();
     Ok(Contents {
         archive: ArchiveStatus::of(&state)?,
+        metadata_digest: Some(archive::digest_of(&current)),
         durable: backup::durable_services(core).into_iter().map(str::to_owned).collect(),
         cluster: view.state().cluster().to_string(),
         partitions: view.size().count(),
