@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures what an archive of chat costs.
 
-cpu      the CPU of a send, of three secured nodes and the service together, in rounds with and without an archive
+cpu      the CPU of a send, of three secured nodes and the service together. A cluster without an archive runs beside it,
+         so that both get the same noise
 memory   the peak of the service and of a restore, after --items messages have gone through the archive, and a tenth
 """
 
@@ -11,7 +12,7 @@ import shutil
 import statistics
 import subprocess
 import time
-from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from backup_cost import Cluster, fill
@@ -43,38 +44,46 @@ def catch_up(node: Node) -> None:
     wait_until("the archive has caught up", lambda: node.json("/admin/archive")["lag_seconds"] + 1 < time.monotonic() - begun, 600, 0.2)
 
 
-def send_cost_us(program: str, has_archive: bool, seconds: int) -> float:
-    with Testbed(program) as testbed:
+class Chat:
+    """Three secured nodes, and their archive if they have one."""
+
+    def __init__(self, testbed: Testbed, has_archive: bool) -> None:
         names = ["n1", "n2", "n3"]
         certificates = create_certificates(testbed, "certificates", dict.fromkeys(names, "127.0.0.1"))
-        nodes = [Node(testbed, name, certificates=certificates) for name in names]
-        form(nodes)
-        token = nodes[0].run("user", "add", "bench", "--role", "admin", "--token").split("token: ")[1].split()[0]
-        (testbed.directory / "token").write_text(token)
+        self.nodes = [Node(testbed, name, certificates=certificates) for name in names]
+        form(self.nodes)
 
-        processes = [node.process for node in nodes] + ([follow(nodes[0])] if has_archive else [])
-        before = sum(cpu_seconds(process.pid) for process in processes)
-        sends = bench(nodes, seconds, {"RINGWORK_LOGIN_FILE": str(testbed.directory / "token")})
+        self.token = testbed.directory / "token"
+        self.token.write_text(json.loads(self.nodes[0].run("user", "add", "bench", "--role", "admin", "--token", "--json"))["token"])
+        self.log = testbed.directory / "service.log"
+        self.processes = [node.process for node in self.nodes] + ([follow(self.nodes[0])] if has_archive else [])
+
+    def cpu_seconds(self) -> float:
+        return sum(cpu_seconds(process.pid) for process in self.processes)
+
+    def send_cost_us(self, options: argparse.Namespace) -> float:
+        first = self.nodes[0]
+        command = [first.program, "bench", "chat", "--node", ",".join(node.url for node in self.nodes), "--json"]
+        command += ["--users", "20000", "--connections", "64", "--duration", f"{options.seconds}s", "--warmup", "0s"]
+        command += ["--rate", str(options.rate)] if options.rate else []
+
+        before = self.cpu_seconds()
+        output = subprocess.check_output(command, env=first.environment | {"RINGWORK_LOGIN_FILE": str(self.token)}, timeout=Node.command_seconds)
 
         # The archive's last steps count, too.
         time.sleep(2)
-        require(not has_archive or (testbed.directory / "service.log").read_text().count(": full, ") == 1, "changes were lost")
-        return (sum(cpu_seconds(process.pid) for process in processes) - before) * 1e6 / sends
-
-
-def bench(nodes: Sequence[Node], seconds: int, variables: dict[str, str]) -> int:
-    command = [nodes[0].program, "bench", "chat", "--node", ",".join(node.url for node in nodes), "--json"]
-    command += ["--users", "20000", "--connections", "64", "--duration", f"{seconds}s", "--warmup", "0s"]
-    output = subprocess.check_output(command, env=nodes[0].environment | variables, timeout=Node.command_seconds)
-    return int(json.loads(output)["node"]["rounds"][0]["answered"])
+        require(not self.log.exists() or self.log.read_text().count(": full, ") == 1, "changes were lost")
+        return (self.cpu_seconds() - before) * 1e6 / int(json.loads(output)["node"]["rounds"][0]["answered"])
 
 
 def cpu(options: argparse.Namespace) -> None:
     ratios = []
-    for _ in range(options.rounds):
-        without, with_archive = (send_cost_us(options.ringwork, has_archive, options.seconds) for has_archive in (False, True))
-        print(f"a send: {without:.1f} µs without an archive, {with_archive:.1f} µs with one", flush=True)
-        ratios.append(with_archive / without)
+    with Testbed(options.ringwork) as one, Testbed(options.ringwork) as other, ThreadPoolExecutor(2) as pool:
+        clusters = [Chat(one, has_archive=False), Chat(other, has_archive=True)]
+        for _ in range(options.rounds):
+            without, with_archive = pool.map(lambda cluster: cluster.send_cost_us(options), clusters)
+            print(f"a send: {without:.1f} µs without an archive, {with_archive:.1f} µs with one", flush=True)
+            ratios.append(with_archive / without)
 
     print(f"the median is {statistics.median(ratios):.3f} times")
     require(statistics.median(ratios) <= CPU_RATIO_MAX, f"the limit is {CPU_RATIO_MAX} times")
@@ -115,6 +124,7 @@ def main() -> None:
     parser.add_argument("measurements", nargs="+", choices=measurements)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=10)
+    parser.add_argument("--rate", type=int, help="sends a second; by default as many as each cluster takes")
     parser.add_argument("--items", type=int, default=10_000_000)
     options = parser.parse_args()
 

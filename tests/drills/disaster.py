@@ -396,6 +396,7 @@ def an_interrupted_restore(case: Case) -> None:
     define(old.first)
     write_all(old.first, "real")
     old.follow("--interval", "200ms")
+    earlier = old.next_second()
     old.next_second()
     old.destroy()
     source = case.address
@@ -422,6 +423,7 @@ def an_interrupted_restore(case: Case) -> None:
     wait_until("the service has noticed", lambda: "a restore has begun" in new.log.read_text())
     require(not new.first.run("export", "--from", case.address), "half a restore is archived")
 
+    says(new.first, ["restore", source, "--at", earlier], "an interrupted restore has left", 1)
     new.first.run("restore", source)
     expect(new.first, real=True)
     new.next_second()

@@ -11,7 +11,7 @@ use super::replicas::{Needed, Replicas};
 use super::saved::{Saved, SavedItems};
 use super::snapshots::SnapshotModule;
 use super::standby::Standby;
-use super::times::time;
+use super::times::{parse_time, time};
 use super::{JSON, RestoreArguments, warn, warn_of_missing};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -215,6 +215,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     lack_of_items.inspect(|lack| warn(lack));
     let closes = closes_cluster(client, &cluster, &chosen, &wanted, arguments).await?;
     let nodes = Nodes::new(client.url(), false)?;
+    refuse_mixture(&cluster, &chosen, arguments)?;
     let mut standby = match later {
         Some((archive, point)) => {
             Some((Standby::claim(&nodes, directory, archive.clone(), point, false).await?, point))
@@ -228,12 +229,11 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         module.restore_step(client, RestoreOrder::Begin(manifest.sha256())).await?;
     }
 
+    let step =
+        |is_finished, source| encode(&RestoreStep { cluster: cluster.cluster.clone(), is_finished, source });
     let source = closes.then(|| position_of_archive(&chosen)).flatten();
-    let step = |is_finished| {
-        encode(&RestoreStep { cluster: cluster.cluster.clone(), is_finished, source: source.clone() })
-    };
     if closes {
-        send(client, RESTORE, JSON, step(false)).await?;
+        send(client, RESTORE, JSON, step(false, Some(chosen_state(&chosen)?))).await?;
     }
 
     chosen.warn_of_outdated_users(&changes.written, &cluster);
@@ -276,7 +276,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         standby.reach(point).await?;
     }
     if closes {
-        send(client, RESTORE, JSON, step(true)).await?;
+        send(client, RESTORE, JSON, step(true, source)).await?;
     }
 
     for module in of_snapshots {
@@ -317,6 +317,40 @@ async fn closes_cluster(
         }
     }
     Ok(true)
+}
+
+/// What the cluster records as its source until the restore is finished: the cluster and the time of the data.
+fn chosen_state(chosen: &Chosen) -> Result<ArchivePosition, CliError> {
+    let step_ms = match &chosen.later {
+        Some((_, point)) => point.at_ms,
+        None => parse_time(&chosen.manifest.begun).map_err(CliError::Failed)?,
+    };
+    Ok(ArchivePosition { archive: chosen.manifest.cluster.clone(), segment: 0, step_ms })
+}
+
+/// A merge takes nothing back. So an interrupted restore can only be continued with the same data, or with later data
+/// of the same cluster.
+fn refuse_mixture(cluster: &Contents, chosen: &Chosen, arguments: &RestoreArguments) -> Result<(), CliError> {
+    let unfinished = cluster.archive.restore.as_ref().filter(|restore| !restore.is_finished);
+    let Some(begun) = unfinished.and_then(|restore| restore.source.as_ref()) else { return Ok(()) };
+    let state = chosen_state(chosen)?;
+    if begun.archive == state.archive && begun.step_ms <= state.step_ms {
+        return Ok(());
+    }
+
+    let found = printable(&format!(
+        "an interrupted restore has left data and users here that the cluster {} had at {}",
+        begun.archive,
+        time(begun.step_ms)
+    ))
+    .into_owned();
+    if !arguments.as_is {
+        return Err(CliError::Failed(format!(
+            "{found}. Run that restore again, or begin anew with empty data directories, or keep both with --as-is"
+        )));
+    }
+    warn(&format!("{found}; they stay"));
+    Ok(())
 }
 
 /// A backup that `--number` has chosen may be of an archive, too. That need not have a usable head.

@@ -49,7 +49,7 @@ impl Archive {
             if at.is_none_or(|at| reach.ended() <= at && !segment.is_untimed) {
                 point.metadata_segment = segment.metadata_segment;
                 point.items_end_segment = segment.number + 1;
-                point.known = known_at_end;
+                point.known = segment.known_before;
             } else if segment.number == point.items_end_segment {
                 point.known = segment.known_before;
             }
@@ -73,6 +73,10 @@ impl Archive {
             }
         }
 
+        // No later segment tells what the archive knew after the last one.
+        if point.items_end_segment == point.end_segment {
+            point.known = known_at_end;
+        }
         Ok(Point { cut: at.map_or(point.cut, |at| at.ms.max(earlier_cut).min(point.cut)), ..point })
     }
 

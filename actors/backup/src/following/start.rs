@@ -67,7 +67,10 @@ pub(super) async fn check_place(
         Some(archive) if inherited.is_some_and(|source| source.archive == archive.head.id) => {
             ". This cluster was restored from it, but another one has written to it since"
         }
-        Some(_) => ". To replace that cluster, see docs/disaster-recovery.md",
+        Some(_) => {
+            ". A cluster continues this archive only if it had cluster.await_restore before its restore; see \
+             docs/disaster-recovery.md"
+        }
         None => "",
     };
     Err(CliError::Failed(format!(

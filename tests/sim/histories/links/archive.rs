@@ -200,7 +200,10 @@ pub async fn run(sites: &Sites) -> Checked {
     let last = *world.serving().last().ok_or("no node serves")?;
     world.machine(last).kill(&world.around).await;
     service.during(load.run_at(0, 3000)).await?;
-    service.catch_up().await?;
+    // With few marks it needs a full backup, and the one here reads all replicas.
+    if super::keeps_all_marks() {
+        service.catch_up().await?;
+    }
     world.start(last);
     service.during(load.run_at(0, 5000)).await?;
     service.catch_up().await?;
