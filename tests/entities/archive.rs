@@ -234,7 +234,7 @@ fn an_earlier_base_and_the_chosen_time_hold() {
     let head: Value =
         serde_json::from_slice(&std::fs::read(format!("{path}/archive/head.json")).unwrap()).unwrap();
     // The one with the users is read before the restore begins.
-    let name = if head["archive"]["accounts_segment"] == 1 { "000000002.lz4" } else { "000000001.lz4" };
+    let name = if head["archive"]["metadata_segment"] == 1 { "000000002.lz4" } else { "000000001.lz4" };
     let (file, aside) = (format!("{path}/archive/000000/{name}"), source.path("aside"));
     std::fs::rename(&file, &aside).unwrap();
     target.refuses(&format!("restore {path} --at {at}"), name);
