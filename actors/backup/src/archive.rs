@@ -143,8 +143,8 @@ impl Archive {
         Self::open(root)?.ok_or_else(|| root.unusable("it has no archive; 'backup DIR --follow' writes one"))
     }
 
-    /// Opens the archive for a new writer, or begins one with this head. On a disk, the caller has the lock. The archive
-    /// of another cluster is continued only if it is still at the position `inherited`.
+    /// Opens the archive for a new writer, or begins one with this head. On a disk, the caller has the lock. The
+    /// archive of another cluster is continued only if it is still at the position `inherited`.
     pub(super) fn take_over(
         root: &Place,
         first_head: Head,

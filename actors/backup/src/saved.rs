@@ -1,8 +1,8 @@
 //! The items of the modules that merge, as a backup or an archive has them at the chosen time.
 //!
-//! An archive has a copy of an item for each second in which it changed. They are sorted in temporary files, so that all
-//! readers get the copies of a key together. A deletion then arrives with the value that it deletes, and a timer with
-//! the record that it has run.
+//! An archive has a copy of an item for each second in which it changed. They are sorted in temporary files, so that
+//! all readers get the copies of a key together. A deletion then arrives with the value that it deletes, and a timer
+//! with the record that it has run.
 
 use super::archive::{Chosen, Segment};
 use super::extract::{Extract, Reader};

@@ -374,8 +374,8 @@ pub(crate) fn with_later_changes<V: Vnode>(
     Ok(items)
 }
 
-/// Joins neighbouring copies of a key, and finds the partition in which the preference list of each item begins. A vnode
-/// drops an expired tombstone, so one that arrived alone would not delete the value beside it.
+/// Joins neighbouring copies of a key, and finds the partition in which the preference list of each item begins. A
+/// vnode drops an expired tombstone, so one that arrived alone would not delete the value beside it.
 pub(crate) fn place_items<V: Vnode>(
     items: Vec<Bytes>,
     size: RingSize,

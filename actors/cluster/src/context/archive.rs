@@ -1,5 +1,5 @@
-//! What a cluster records of its archive and of its restore. These are entries of the metadata, in JSON. Their keys have
-//! the cluster's id, because a restore by an earlier release copies them to other clusters.
+//! What a cluster records of its archive and of its restore. These are entries of the metadata, in JSON. Their keys
+//! have the cluster's id, because a restore by an earlier release copies them to other clusters.
 
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName};
 use ringwork_core::replication::directory::FeedId;
