@@ -52,7 +52,6 @@ if [ $# -eq 0 ]; then
   tests/drills/search_changes.py "$release/ringwork" loading
   tests/drills/search_changes.py "$release/ringwork" leave
   tests/drills/expiry.py "$release/ringwork"
-  tests/drills/archive_cost.py "$release/ringwork" cpu memory
   tests/manual/event_source.py "$release/ringwork"
   (ulimit -S -n hard && tests/drills/hostile.py "$release/ringwork")
   tests/drills/method.py "$release/ledger"
@@ -63,4 +62,6 @@ if [ $# -eq 0 ]; then
   tests/drills/half_broken.py "$release/examples/bank" links slow --secured
   tests/drills/deploy_files.py "$release/ringwork"
   tests/drills/production.py "$release/examples/bank"
+  # Last, because an archive exceeds its limit for the CPU at full load, which must not hide the drills above.
+  tests/drills/archive_cost.py "$release/ringwork" memory cpu
 fi
