@@ -132,7 +132,7 @@ impl Replication {
             Question::Receipts { receipts, is_in_memory } => {
                 codec::encode(&self.node.verify_receipts(&receipts, is_in_memory).await?)
             }
-            Question::Archive(request) => codec::encode(&archive::answer(self, request).await?),
+            Question::Archive(request) => archive::answer(self, request).await?.encoded(),
             Question::Heard => codec::encode(&self.heard.to_json()),
             Question::HasOldData => codec::encode(&self.node.modules.links.old_data().is_some()),
             Question::MissingItems { module, partition, page } => {

@@ -142,7 +142,7 @@ impl Sender {
                 return None;
             }
             let (done, changes) = oneshot::channel();
-            self.service.tell(partition, LinkTask::Read(group.name, done));
+            self.service.tell(partition, LinkTask::Read(group.name, 0, done));
             changes.await.ok()
         };
         let Ok(Some(changes)) = tokio::time::timeout(VNODE_ANSWERS_WITHIN, read).await else {

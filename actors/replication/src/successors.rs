@@ -78,7 +78,7 @@ async fn mark_in_feed(
     }
     let read = || {
         let (done, changes) = oneshot::channel();
-        service.tell(group, LinkTask::Read(FeedName { id, group, target: None, ownership }, done));
+        service.tell(group, LinkTask::Read(FeedName { id, group, target: None, ownership }, 0, done));
         changes
     };
 

@@ -9,6 +9,7 @@
 pub mod cache;
 pub mod changes;
 pub mod items;
+mod new_item;
 mod pending;
 mod rows;
 
@@ -19,6 +20,7 @@ use crate::mutant::{Mutant, planted};
 use bytes::Bytes;
 use cache::CacheShare;
 use changes::{ChangeRecorder, Changes};
+use new_item::NewItem;
 use pending::{PendingWrite, PendingWrites};
 use rows::Rows;
 use std::collections::BTreeMap;
@@ -59,6 +61,8 @@ struct State {
     rows: Rows,
     /// The item changes that the current turn has reported; `None` if the host does not need them.
     recorder: Option<ChangeRecorder>,
+    /// `None` if the host does not need new items.
+    new_item: Option<NewItem>,
 }
 
 impl Shared {
@@ -87,6 +91,15 @@ impl State {
             overlay.push((pending.key.clone(), pending.value.clone()));
         }
         overlay
+    }
+
+    fn record<I: Item>(&mut self, was: Option<&I>, is: Option<&I>, pieces: &[&[u8]]) {
+        self.new_item.iter_mut().for_each(NewItem::forget);
+        if let Some(recorder) = &mut self.recorder
+            && !planted(Mutant::TellNothing)
+        {
+            recorder.item(was, is, pieces);
+        }
     }
 
     fn stage(&mut self, key: Bytes, value: Option<Bytes>) {
@@ -170,24 +183,26 @@ impl Keyspace {
     /// Reports that the turn has changed what a fold returns for an item: its state before and after. A module must
     /// report every such item, or a range that includes it. If the turn fails, its reports are dropped.
     pub fn changed<I: Item>(&self, was: Option<&I>, is: Option<&I>) {
-        self.changed_and_encoded(was, is, &[]);
+        let mut state = self.0.state();
+        state.record(was, is, &[]);
+        if let (Some(new_item), None, Some(item)) = (&mut state.new_item, was, is) {
+            new_item.keep(item);
+        }
     }
 
     /// The same for a module that has encoded the item anyway. Unless `pieces` is empty, they are together the encoding
     /// of the abridged `is`.
     #[doc(hidden)]
     pub fn changed_and_encoded<I: Item>(&self, was: Option<&I>, is: Option<&I>, pieces: &[&[u8]]) {
-        if let Some(recorder) = &mut self.0.state().recorder
-            && !planted(Mutant::TellNothing)
-        {
-            recorder.item(was, is, pieces);
-        }
+        self.0.state().record(was, is, pieces);
     }
 
     /// Reports that the turn changes what a fold returns for items in `range`, before or after this call. For changes
     /// that are too many to report one by one. The range is later scanned twice, on another thread.
     pub fn changed_within(&self, range: &KeyRange) {
-        if let State { recorder: Some(recorder), writes, last, .. } = &mut *self.0.state() {
+        let State { recorder, new_item, writes, last, .. } = &mut *self.0.state();
+        new_item.iter_mut().for_each(NewItem::forget);
+        if let Some(recorder) = recorder {
             recorder.range(range, || snapshot_through(*last, writes, &*self.0.tree));
         }
     }
@@ -221,6 +236,18 @@ impl KeyspaceHost {
     /// turns.
     pub fn listen(&self, groups: GroupOf) {
         self.0.state().recorder = Some(ChangeRecorder::new(groups));
+    }
+
+    /// Says whether [`Self::take_new_item`] is used.
+    #[doc(hidden)]
+    pub fn keep_new_items(&self, are_needed: bool) {
+        self.0.state().new_item = are_needed.then(NewItem::default);
+    }
+
+    /// Gives `then` the encoded item with this key, if it is small, and the last reported change has created it.
+    #[doc(hidden)]
+    pub fn take_new_item<T>(&self, key: &[u8], then: impl FnOnce(Option<&[u8]>) -> T) -> T {
+        then(self.0.state().new_item.as_mut().and_then(|new_item| new_item.take(key)))
     }
 
     /// Clears the row cache, so that the next reads see what is on disk. To be called before damaged rows are repaired:
@@ -262,6 +289,7 @@ impl KeyspaceHost {
     pub fn discard(&self) {
         let mut state = self.0.state();
         state.observed = Sequence(0);
+        state.new_item.iter_mut().for_each(NewItem::forget);
         if let Some(recorder) = &mut state.recorder {
             recorder.forget();
         }

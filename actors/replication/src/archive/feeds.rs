@@ -14,6 +14,7 @@ use ringwork_cluster::partition::vnode::link_feed::{
 };
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::knobs;
 use ringwork_core::replication::comparison::Comparison;
 use ringwork_core::replication::directory::FeedId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,8 @@ use tokio::sync::oneshot;
 const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// A step reads no further feed beyond so many marks, because their items would hardly fit into its answer.
 const MARKS_READ_MAX: usize = 65_536;
+/// The copies of new items that all feeds of one module on a node keep between two steps. Others are read from the store.
+const NEW_BYTES_OF_A_MODULE_MAX: usize = 8 << 20;
 
 /// Where a feed is. All members go through their feeds in this order, so that a step has the same keys of each replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +94,7 @@ async fn read_feed(
     service: &dyn LinkedService,
     partition: Partition,
     name: FeedName,
+    new_bytes_max: usize,
     (is_running, must_renew): (bool, bool),
 ) -> Option<Result<LinkChanges, String>> {
     let read = async {
@@ -101,7 +105,7 @@ async fn read_feed(
             service.tell(partition, LinkTask::End(name.id, name.group));
         }
         let (done, changes) = oneshot::channel();
-        service.tell(partition, LinkTask::Read(name, done));
+        service.tell(partition, LinkTask::Read(name, new_bytes_max, done));
         changes.await.ok()
     };
     let changes = tokio::time::timeout(VNODE_ANSWERS_WITHIN, read).await.ok()??;
@@ -269,10 +273,11 @@ impl Feeds {
         let mut pages = BTreeMap::new();
         let mut due = Vec::new();
         let mut marks_read = 0;
+        let marks_read_max = knobs::bound("marks of a member in a step of an archive", MARKS_READ_MAX);
         for (&place, &ownership) in in_turn {
             match self.known.get(&place).and_then(Feed::marks) {
                 Some(0) => _ = pages.insert(place, Page { is_whole: true, ..Page::default() }),
-                Some(_) if marks_read >= MARKS_READ_MAX => batch.has_more = true,
+                Some(_) if marks_read >= marks_read_max => batch.has_more = true,
                 marks => {
                     marks_read += marks.unwrap_or(0);
                     due.push((place, FeedName { id: self.id, group: place.group, target: None, ownership }));
@@ -280,10 +285,12 @@ impl Feeds {
             }
         }
 
+        let new_bytes_max = NEW_BYTES_OF_A_MODULE_MAX * replication.services.len() / places.len().max(1);
         let reads = due.iter().map(|(place, name)| {
             let is_running = self.known.contains_key(place);
             let must_renew = self.renewed.as_ref().is_some_and(|(_, renewed)| !renewed.contains(place));
-            read_feed(&*replication.services[place.module], place.partition, *name, (is_running, must_renew))
+            let service = &*replication.services[place.module];
+            read_feed(service, place.partition, *name, new_bytes_max, (is_running, must_renew))
         });
         let answers = join_all(reads).await;
 
@@ -309,7 +316,7 @@ impl Feeds {
         let read_items = move || {
             let mut reading = Reading::new(clock, &request);
             for (place, service, changes) in marked {
-                pages.insert(place, reading.page(&*service, &changes.items, changes.keys));
+                pages.insert(place, reading.page(&*service, changes));
             }
             (pages, reading)
         };

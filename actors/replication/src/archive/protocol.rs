@@ -4,6 +4,7 @@ use super::coverage::Replica;
 use ringwork_core::ids::Partition;
 use ringwork_core::replication::directory::FeedId;
 use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{WireError, codec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,4 +106,13 @@ pub(crate) struct Batch {
     pub(super) has_large_item: bool,
     pub(super) fullness_percent: u64,
     pub(super) obstacle: Option<String>,
+}
+
+impl Batch {
+    /// A buffer of this size is allocated once. Growing it would cost more than filling it.
+    pub(crate) fn encoded(&self) -> Result<Vec<u8>, WireError> {
+        let reports = self.modules.values().flatten();
+        let mut bytes = Vec::with_capacity(reports.map(|it| it.rows.len() + size_of::<FeedReport>()).sum());
+        codec::encode_into(self, &mut bytes).map(|()| bytes)
+    }
 }

@@ -1,10 +1,10 @@
-//! Reads the items of marked keys from the disk, until an answer is full.
+//! Reads the items of marked keys, until an answer is full.
 
 use super::protocol::Request;
 use ringwork_cluster::backup::rows;
 use ringwork_cluster::partition::linked::LinkedService;
+use ringwork_cluster::partition::vnode::link_feed::LinkChanges;
 use ringwork_core::handoff::dirty::Change;
-use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::replication::comparison::is_job;
 use ringwork_platform::time::{Clock, Moment};
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 /// A slow disk gives smaller answers, and so does not hold up the other members.
 const READ_WITHIN: Duration = Duration::from_secs(1);
+const ROW_HEADER_BYTES: usize = 2 * size_of::<u32>();
 const KEYS_BETWEEN_LOOKS_AT_THE_CLOCK: usize = 64;
 
 pub(super) type Marks = Vec<(Vec<u8>, Change)>;
@@ -23,6 +24,20 @@ pub(super) struct Page {
     /// The marks that the rows stand for. A key has no row if its item has expired, or another one hides it.
     pub(super) marks: Marks,
     pub(super) is_whole: bool,
+}
+
+/// The encoded item of a key, or no bytes if it has none.
+fn look_up<'a>(
+    service: &dyn LinkedService,
+    changes: &LinkChanges,
+    key: &[u8],
+    buffer: &'a mut Vec<u8>,
+) -> Result<&'a [u8], String> {
+    buffer.clear();
+    service.fold(&changes.items, &KeyRange::only(key), &mut |item| {
+        item.encode(buffer).map(|()| Flow::Break(()))
+    })?;
+    Ok(buffer)
 }
 
 pub(super) struct Reading {
@@ -52,21 +67,24 @@ impl Reading {
         }
     }
 
-    pub(super) fn page(&mut self, service: &dyn LinkedService, items: &Snapshot, mut marks: Marks) -> Page {
+    pub(super) fn page(&mut self, service: &dyn LinkedService, mut changes: LinkChanges) -> Page {
+        let mut marks = std::mem::take(&mut changes.keys);
+
         // A job must not get into the archive before the data of its call.
         let has_jobs = service.facts().has_jobs;
         let jobs = Vec::from_iter(marks.extract_if(.., |(key, _)| has_jobs && is_job(key)));
 
-        let mut page = Page { marks: Vec::with_capacity(marks.len()), is_whole: true, ..Page::default() };
-        self.add(&mut page, service, items, marks);
+        let rows = Vec::with_capacity(changes.new_items.bytes() + marks.len() * ROW_HEADER_BYTES);
+        let mut page = Page { rows, marks: Vec::with_capacity(marks.len()), is_whole: true };
+        self.add(&mut page, service, &changes, marks);
         if page.is_whole {
-            self.add(&mut page, service, items, jobs);
+            self.add(&mut page, service, &changes, jobs);
         }
         page
     }
 
-    fn add(&mut self, page: &mut Page, service: &dyn LinkedService, items: &Snapshot, marks: Marks) {
-        let mut encoded = Vec::new();
+    fn add(&mut self, page: &mut Page, service: &dyn LinkedService, changes: &LinkChanges, marks: Marks) {
+        let mut buffer = Vec::new();
         for (key, change) in marks {
             self.keys += 1;
             self.is_full |= self.keys.is_multiple_of(KEYS_BETWEEN_LOOKS_AT_THE_CLOCK)
@@ -76,20 +94,18 @@ impl Reading {
                 return;
             }
 
-            encoded.clear();
-            let read = service.fold(items, &KeyRange::only(&key), &mut |item| {
-                item.encode(&mut encoded).map(|()| Flow::Break(()))
-            });
+            let read =
+                changes.new_items.of(change).map_or_else(|| look_up(service, changes, &key, &mut buffer), Ok);
             if let Err(why) = &read {
                 self.obstacle = Some(format!("an item of {} cannot be read: {why}", service.facts().name));
             }
-            if read.is_err() || !self.takes(key.len() + encoded.len()) {
+            let Some(encoded) = read.ok().filter(|encoded| self.takes(key.len() + encoded.len())) else {
                 page.is_whole = false;
                 continue;
-            }
+            };
 
             if !encoded.is_empty() {
-                rows::put(&mut page.rows, &key, &encoded);
+                rows::put(&mut page.rows, &key, encoded);
             }
             page.marks.push((key, change));
         }

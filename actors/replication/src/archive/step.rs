@@ -56,6 +56,26 @@ impl Group {
     }
 }
 
+/// A row for each module that has items.
+async fn items_of(modules: &BTreeMap<String, Vec<Group>>, copies: usize) -> Vec<u8> {
+    let mut items = Vec::new();
+    for (module, groups) in modules {
+        // Replicas mostly agree, so a group needs about the room of its largest page.
+        let largest_pages = groups.iter().filter_map(|group| group.pages.iter().map(Bytes::len).max());
+        let mut of_module = Vec::with_capacity(largest_pages.sum::<usize>() / 8 * 9);
+        for group in groups.iter().filter(|group| group.pages.iter().any(|page| !page.is_empty())) {
+            group.write_items(copies, &mut of_module);
+            // Clients' requests on this thread must not wait until all groups are merged.
+            tokio::task::yield_now().await;
+        }
+
+        if !of_module.is_empty() {
+            rows::put(&mut items, module.as_bytes(), &of_module);
+        }
+    }
+    items
+}
+
 async fn ask_members(
     replication: &Replication,
     feed: FeedId,
@@ -111,31 +131,23 @@ pub(super) async fn run(
     let modules = gather(replication, answers, &mut outcome);
 
     let has_waited = before.unknown_since_ms.is_some_and(|ms| now_ms.abs_diff(ms) > TRUSTED_FEED_AWAITED_MS);
-    let mut items = Vec::new();
-    for (module, groups) in modules {
-        let mut of_module = Vec::new();
+    for (module, groups) in &modules {
         for (number, group) in groups.iter().enumerate() {
-            group.write_items(node.copies(), &mut of_module);
-
             let replicas = Vec::from_iter(group.replicas.values().copied());
             let coverage = coverage::of(&replicas, node.copies(), order.needs_backup || has_waited);
             if coverage::grants_trust(&replicas, coverage) {
                 outcome.cursor.trusted.entry(module.clone()).or_default().insert(number as u16);
             }
-            note(&mut outcome, coverage, &module);
+            note(&mut outcome, coverage, module);
         }
-
-        if !of_module.is_empty() {
-            rows::put(&mut items, module.as_bytes(), &of_module);
-        }
-        outcome.modules.insert(module);
+        outcome.modules.insert(module.clone());
     }
 
     outcome.loss = outcome.loss.or_else(|| forgotten_deletions(replication, before.settled_ms));
     let is_settled = outcome.is_complete || outcome.loss.is_some();
     outcome.cursor.settled_ms = if is_settled { now_ms } else { before.settled_ms };
     outcome.cursor.unknown_since_ms = outcome.is_uncertain.then(|| before.unknown_since_ms.unwrap_or(now_ms));
-    (outcome, items)
+    (outcome, items_of(&modules, node.copies()).await)
 }
 
 /// Sorts the answers by module and group.

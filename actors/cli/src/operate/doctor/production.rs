@@ -113,3 +113,23 @@ fn lacking(overview: &Overview, has_it: impl Fn(&Report) -> bool) -> Option<Stri
     let names = overview.reports.iter().filter(|(_, report)| !has_it(report)).map(|(name, _)| name.clone());
     names.reduce(|all, next| format!("{all}, {next}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_that_is_more_than_a_minute_behind_is_a_warning() {
+        let found = |lag_seconds| {
+            let mut status = ArchiveStatus::default();
+            status.lag_seconds = lag_seconds;
+
+            let mut findings = Findings::default();
+            findings.check_archive(&status);
+            Vec::from_iter(findings.0.iter().map(|it| format!("{}: {}", it.severity, it.found)))
+        };
+
+        assert!(found(None).is_empty() && found(Some(60)).is_empty());
+        assert_eq!(found(Some(61)), ["warning: it is 61 s behind"]);
+    }
+}

@@ -160,7 +160,8 @@ impl<V: Vnode> RunningVnode<V> {
     ) {
         let Some(FedKey { key, group, is_indexed }) = fed else { return };
         if let Some(state) = &mut self.state {
-            state.link_feeds.mark(&key, group, origin, writes);
+            let feeds = &mut state.link_feeds;
+            state.host.take_new_item(&key, |new_item| feeds.mark((&key, new_item), group, origin, writes));
         }
         if is_indexed {
             self.mark_for_index(key, writes);
@@ -243,13 +244,20 @@ impl<V: Vnode> RunningVnode<V> {
         match task {
             // The partition is about to get another holder, or other data. The sender asks again.
             LinkTask::Read(..) if self.held_back.is_some() => {}
-            LinkTask::Read(wanted, done) => {
+            LinkTask::Read(wanted, new_bytes_max, done) => {
                 state.host.committed(Sequence(self.committed.load(Ordering::Acquire)));
-                let changes = state.link_feeds.read(node, wanted, V::IN_MEMORY, state.host.snapshot());
+                let items = state.host.snapshot();
+                let changes = state.link_feeds.read(node, wanted, V::IN_MEMORY, items, new_bytes_max);
+
+                // If a hand-written vnode reports a change wrongly, that must not get into an archive.
+                state.host.keep_new_items(!V::IS_HAND_WRITTEN && state.link_feeds.keep_new_items());
                 self.once_seen_is_committed(move || drop(done.send(changes)));
             }
             LinkTask::Confirm(confirmation) => state.link_feeds.confirm(node, confirmation),
-            LinkTask::End(feed, group) => state.link_feeds.end(feed, group),
+            LinkTask::End(feed, group) => {
+                state.link_feeds.end(feed, group);
+                state.host.keep_new_items(!V::IS_HAND_WRITTEN && state.link_feeds.keep_new_items());
+            }
         }
     }
 

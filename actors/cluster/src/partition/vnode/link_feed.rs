@@ -5,6 +5,8 @@
 //! The feed of a group's first replica is stored in the node's keyspace. A replica that stands in for it keeps its feed
 //! in memory.
 
+pub use super::link_marks::NewItems;
+
 use super::link_marks::Marks;
 use crate::context::links::MarkCount;
 use crate::context::node_core::NodeCore;
@@ -65,6 +67,8 @@ pub struct LinkChanges {
     pub keys: Vec<(Vec<u8>, Change)>,
     /// The items of the vnode at the moment when the keys were read.
     pub items: Snapshot,
+    /// Some of them, already encoded.
+    pub new_items: NewItems,
 }
 
 /// What the target has for good. It counts only for the run of the feed from which it was read.
@@ -81,8 +85,9 @@ pub struct Confirmation {
 
 /// Tasks from a sender.
 pub enum LinkTask {
-    /// Return the changes of a feed. If there is no such feed, begin it.
-    Read(FeedName, oneshot::Sender<Result<LinkChanges, StoreError>>),
+    /// Return the changes of a feed. If there is no such feed, begin it. Keep up to so many bytes of [`NewItems`] for the
+    /// next time.
+    Read(FeedName, usize, oneshot::Sender<Result<LinkChanges, StoreError>>),
     /// Remove the marks of what the target has, and store the progress of the comparison.
     Confirm(Confirmation),
     /// Stop marking. The caller removes the rows of a stored feed.
@@ -172,8 +177,8 @@ impl LinkFeed {
     }
 
     /// Returns whether the feed goes on.
-    fn mark(&mut self, key: &[u8], writes: &mut Vec<Write>) -> bool {
-        let is_new = self.dirty.mark(key);
+    fn mark(&mut self, key: &[u8], new_item: Option<&[u8]>, writes: &mut Vec<Write>) -> bool {
+        let is_new = self.dirty.mark(key, new_item);
         if self.dirty.len() > self.marks_max {
             tracing::info!(
                 partition = self.record.name.group.0,
@@ -214,7 +219,7 @@ impl LinkFeeds {
             let Some(value) = own.tree.get(rows.record_key.as_bytes())? else { continue };
             let record = read_stored::<FeedRecord>("the record of a link's feed", &value)?;
             let mut dirty = Marks::default();
-            rows.marks.keys(&own)?.iter().for_each(|key| _ = dirty.mark(key));
+            rows.marks.keys(&own)?.iter().for_each(|key| _ = dirty.mark(key, None));
 
             match record.filter(|record| record.generation == generation) {
                 Some(record) => feeds.push(LinkFeed::new(node, record, Some(rows), dirty)),
@@ -233,9 +238,13 @@ impl LinkFeeds {
         self.feeds.iter().any(|feed| feed.record.name.group == group)
     }
 
+    pub(super) fn keep_new_items(&self) -> bool {
+        self.feeds.iter().any(|feed| feed.dirty.keeps_new_items())
+    }
+
     pub(super) fn mark(
         &mut self,
-        key: &[u8],
+        (key, new_item): (&[u8], Option<&[u8]>),
         group: Partition,
         origin: Option<ClusterId>,
         writes: &mut Vec<Write>,
@@ -243,7 +252,7 @@ impl LinkFeeds {
         self.feeds.retain_mut(|feed| {
             let name = &feed.record.name;
             let is_news = name.group == group && (origin.is_none() || origin != name.target);
-            !is_news || feed.mark(key, writes)
+            !is_news || feed.mark(key, new_item, writes)
         });
     }
 
@@ -253,19 +262,21 @@ impl LinkFeeds {
         name: FeedName,
         is_in_memory: bool,
         items: Snapshot,
+        new_bytes_max: usize,
     ) -> Result<LinkChanges, StoreError> {
         let index = match self.feeds.iter().position(|feed| feed.record.name == name) {
             Some(index) => index,
             None => self.begin(node, name, is_in_memory)?,
         };
 
-        let feed = &self.feeds[index];
+        let feed = &mut self.feeds[index];
         Ok(LinkChanges {
             run: Arc::downgrade(&feed.count),
             generation: self.generation.map(|live| live.number).unwrap_or_default(),
             comparison: feed.record.comparison.clone(),
             keys: feed.dirty.sorted(),
             items,
+            new_items: feed.dirty.take_new_items(new_bytes_max),
         })
     }
 
@@ -305,7 +316,7 @@ impl LinkFeeds {
         feed.count.store(feed.dirty.len(), Ordering::Release);
         feed.dirty.shrink();
 
-        if !refused.iter().all(|key| feed.mark(key, &mut writes)) {
+        if !refused.iter().all(|key| feed.mark(key, None, &mut writes)) {
             self.feeds.remove(index);
         } else if let Some(comparison) = comparison {
             feed.record.comparison = comparison;
