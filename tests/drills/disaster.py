@@ -2,6 +2,7 @@
 """Destroys clusters with all kinds of modules, and brings them back as docs/disaster-recovery.md says.
 
 The program is tests/process/two_modules.rs with the features entities and s3. The archive is in a real S3 server.
+The last case needs root, for its network namespaces.
 """
 
 import argparse
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from archive import utc
+from network import Network, cut_off
 from nodes import (
     Failure,
     Load,
@@ -32,7 +34,7 @@ from nodes import (
     start_all,
     wait_until,
 )
-from s3_server import BUCKET, SERVERS, Proxy, Server
+from s3_server import BUCKET, SERVERS, Proxy, Server, error
 
 NAMES = itertools.count()
 MERGING = ["chat", "kv", "search", "sums", "lists"]
@@ -250,6 +252,10 @@ def a_lost_site(case: Case) -> None:
         old.destroy()
 
     new = case.site(3, has_entities=True, is_secured=True, awaits_restore=True)
+    narrow = new.home / "narrow-token"
+    narrow.write_text(json.loads(new.first.run("user", "add", "narrow", "--token", "--json"))["token"])
+    new.first.run("user", "grant", "narrow", "admin.backup")
+    new.service_variables["RINGWORK_LOGIN_FILE"] = str(narrow)
     new.follow()
     early = add_user(new.first, "early")
     for module, node in itertools.product(clients.modules, new.nodes):
@@ -432,8 +438,9 @@ def an_interrupted_restore(case: Case) -> None:
 
 def a_program_without_a_module(case: Case) -> None:
     old = case.site(has_entities=True)
-    write_all(old.first, "real", ["chat", "sums", "tallies"])
     old.follow("--interval", "200ms")
+    old.next_second()
+    write_all(old.first, "real", ["chat", "sums", "tallies"])
     old.next_second()
     old.destroy()
 
@@ -446,6 +453,10 @@ def a_program_without_a_module(case: Case) -> None:
     require(not write(part, "chat", "early"), "a part has opened the cluster")
     part.run("restore", case.address, "--only", "module:chat", "--as-is")
     expect(part, ["chat", "sums"], real=True)
+
+    with_entities = case.site(has_entities=True, awaits_restore=True).first
+    with_entities.run("restore", case.address, "--only", "module:entities", "--only", "module:chat", "--as-is")
+    expect(with_entities, ["chat", "tallies"], real=True)
 
 
 def entities_come_and_fail(case: Case) -> None:
@@ -464,7 +475,122 @@ def entities_come_and_fail(case: Case) -> None:
     # The entities have no majority, and chat is always available.
     kill_all(site.nodes[1:])
     write_all(site.first, "alone", ["chat"])
-    wait_until("chat is archived", lambda: '"alone"' in site.first.attempt("export", "--from", case.address, "--only", "module:chat").stdout, 60, 0.5)
+    export = ["export", "--from", case.address, "--only", "module:chat"]
+    wait_until("chat is archived", lambda: '"alone"' in site.first.attempt(*export).stdout, 60, 0.5)
+
+    second = int(time.time()) + 1
+    wait_until("that second has begun", lambda: time.time() > second)
+    start_all(site.nodes[1:])
+    site.next_second()
+    require('"alone"' in site.first.run(*export, "--at", utc(second)), "a time without the entities lacks the other modules")
+
+
+def a_successor_without_entities(case: Case) -> None:
+    old = case.site(has_entities=True)
+    write_all(old.first, "old", ["chat", "tallies"])
+    old.follow("--interval", "200ms")
+    before = old.next_second()
+    old.destroy()
+
+    site = case.site(awaits_restore=True)
+    node = site.first
+    node.run("restore", case.address, "--as-is")
+    site.follow("--interval", "200ms")
+    write_all(node, "without", ["chat"])
+    site.next_second()
+    require('"without"' in node.run("export", "--from", case.address), "the archive has ended with the entities")
+
+    # A cluster whose entities serve is not closed for a restore that has none.
+    other = case.site(has_entities=True).first
+    write_all(other, "own", ["tallies"])
+    require("the cluster serves" not in other.run("restore", case.address), "the entities were refused meanwhile")
+
+    node.stop()
+    node.environment["HAS_ENTITIES"] = "yes"
+    node.start()
+    write_all(node, "new", ["tallies"])
+    site.next_second()
+    for key, options in ("new", []), ("old", ["--at", before]):
+        require(f'"{key}"' in node.run("export", "--from", case.address, "--only", "entity:tallies", *options), f"the {key} entity is lost")
+
+
+def a_module_that_no_full_backup_has(case: Case) -> None:
+    site = case.site()
+    node = site.first
+    node.stop()
+    node.settings.append("kv.enabled=false")
+    node.start()
+    site.follow("--interval", "200ms")
+    site.next_second()
+
+    case.proxy.rule = lambda request: error(403, "AccessDenied") if request.method == "PUT" and "backup-" in request.path else None
+    case.cleanup.callback(setattr, case.proxy, "rule", lambda _: None)
+    node.stop()
+    node.settings.pop()
+    node.start()
+    wait_until("kv serves", lambda: node.ask("PUT", "/buckets/b/keys/late", "value", {"content-type": "text/plain"}).ok)
+    wait_until("the export has the module", lambda: '"late"' in node.run("export", "--from", case.address), 30, 0.5)
+
+    copy = case.site().first
+    copy.run("restore", case.address)
+    require(copy.must("GET", "/buckets/b/keys/late").text == "value" and site.full_backups() == 1, "the module is not from the segments")
+
+
+def the_last_node_has_been_away(case: Case) -> None:
+    site = case.site(3)
+    away, other, _ = site.nodes
+    other.run("user", "add", "leaver")
+    site.follow("--interval", "200ms")
+    site.next_second()
+
+    away.kill()
+    other.run("user", "remove", "leaver")
+    site.first = other
+    site.next_second()
+
+    kill_all(site.nodes[1:])
+    away.spawn()
+    export = ["export", "--from", case.address, "--only", "module:chat"]
+    wait_until("the service asks the last node", lambda: write(away, "chat", "alone") and '"alone"' in away.attempt(*export).stdout, 60, 0.5)
+    time.sleep(1)
+
+    copy = case.site().first
+    copy.run("restore", case.address)
+    require("leaver" not in copy.run("user", "list"), "a removed user has returned")
+
+
+def the_asked_node_is_cut_off(case: Case) -> None:
+    network = Network(case.testbed)
+    first, second, _ = nodes = [network.add(["cluster.ring_size=9"]) for _ in range(3)]
+    form(nodes)
+    archive = str(case.testbed.directory / "cut-off")
+    log = case.testbed.directory / "cut-off.log"
+    second.run("user", "add", "leaver")
+    case.testbed.spawn([first.program, "backup", archive, "--follow", "--node", ",".join(node.url for node in nodes)], log)
+    wait_until("the archive has begun", lambda: ": full, " in log.read_text())
+
+    with cut_off([first]):
+        second.run("user", "remove", "leaver")
+        wait_until("the majority takes a write", lambda: second.ask("POST", "/chat/users/during/messages?pw=2", {"text": "x"}).ok)
+        written = time.monotonic()
+        wait_until("the archive has it", lambda: second.json("/admin/archive")["lag_seconds"] + 3 < time.monotonic() - written, 40, 0.5)
+
+        copy = network.add(["cluster.ring_size=9"])
+        copy.start()
+        copy.run("restore", archive)
+    require(has(copy, "chat", "during") and "leaver" not in copy.run("user", "list"), "the archive has the state of the minority")
+
+
+def orders_beyond_their_limits(case: Case) -> None:
+    node = case.site().first
+    cluster = node.json("/admin/backup")["cluster"]
+    order = {"cluster": cluster, "run": 1, "segment": 0, "until_ms": 0, "needs_backup": True, "cursor": {}}
+
+    for id_bytes, status, limit in (65, 400, "64 bytes"), (4 << 20, 413, str(4 << 20)):
+        answer = node.ask("POST", "/admin/backup/archive", order | {"archive": "a" * id_bytes})
+        require(answer.status == status and limit in answer.text, f"an id of {id_bytes} bytes: {answer}")
+    require(node.json("/admin/archive")["lag_seconds"] is None, "a refused order has begun an archive")
+    node.must("POST", "/admin/backup/archive", order | {"archive": "a" * 64})
 
 
 def an_idle_cluster(case: Case) -> None:
@@ -491,7 +617,13 @@ CASES: list[Callable[[Case], None]] = [
     an_interrupted_restore,
     a_program_without_a_module,
     entities_come_and_fail,
+    a_successor_without_entities,
+    a_module_that_no_full_backup_has,
+    the_last_node_has_been_away,
+    orders_beyond_their_limits,
     an_idle_cluster,
+    # It is last, because the drill leaves the network of the S3 server for it.
+    the_asked_node_is_cut_off,
 ]
 
 

@@ -177,10 +177,9 @@ pub async fn export(arguments: ExportArguments, output: &mut dyn Write) -> Resul
         Some(root) => {
             let chosen = Chosen::of(root, arguments.number, arguments.at)?;
             let manifest = &chosen.manifest;
-            let (part, only) =
-                Part::split(&arguments.only, &Vec::from_iter(manifest.modules.keys().cloned()))?;
+            let (part, only) = Part::split(&arguments.only, &chosen.modules())?;
             let entries = chosen.metadata()?;
-            let modules = super::snapshots::merging(manifest.modules.keys());
+            let modules = super::snapshots::merging(&chosen.modules());
             lines.expect(only.as_deref(), &modules, &entries)?;
             let wanted = only.map(|only| wanted(&only, &modules, &entries)).transpose()?.unwrap_or_default();
             warn_of_missing(&manifest.missing);

@@ -204,7 +204,8 @@ async fn check(arguments: CheckArguments, modules: Modules, output: &mut dyn Wri
 
     if let Some(root) = storage.place_if_given(from.as_deref())? {
         let chosen = Chosen::of(&root, number, None)?;
-        let modules = chosen.manifest.modules.keys().filter(|module| program.needs_check(module));
+        let modules = chosen.modules();
+        let modules = modules.iter().filter(|module| program.needs_check(module));
         let parts = Vec::from_iter(modules.map(|module| (module.as_str(), &[][..])));
         let saved = Saved::of(&chosen, &parts, &mut Progress::new())?;
 

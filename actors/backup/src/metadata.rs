@@ -25,7 +25,7 @@ pub(super) struct FollowedMetadata {
 }
 
 impl FollowedMetadata {
-    /// `None` if the step has failed.
+    /// `None` if the step has failed, or its node is cut off and may have missed changes.
     pub(super) fn note_digest(&mut self, digest: Option<u64>) {
         self.reported_digest = digest;
     }
@@ -45,8 +45,10 @@ impl FollowedMetadata {
         let answer = tokio::time::timeout(READ_WITHIN, contents(client)).await;
         let late = |_| Err(CliError::Failed(format!("{} does not answer", client.url())));
         let (entries, digest) = match answer.unwrap_or_else(late) {
-            Ok(found) if found.cluster == cluster => (found.metadata, found.metadata_digest),
-            // The step refuses that node.
+            Ok(Contents { metadata, metadata_digest: Some(digest), cluster: its, .. }) if its == cluster => {
+                (metadata, digest)
+            }
+            // A node that has been away must not bring back a removed user. The step refuses one of another cluster.
             Ok(_) => return,
             Err(error) => {
                 if !std::mem::replace(&mut self.is_failing, true) {
@@ -61,7 +63,7 @@ impl FollowedMetadata {
         self.is_archived &= self.entries.as_ref() == Some(&entries);
         self.entries = Some(entries);
         // The node may be behind the one that has reported the change.
-        self.read_digest = digest;
+        self.read_digest = Some(digest);
         self.is_failing = false;
     }
 

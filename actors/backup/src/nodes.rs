@@ -91,6 +91,11 @@ impl Nodes {
         self.clients[self.failures.get() % self.clients.len()].borrow().clone()
     }
 
+    /// Sends the next request to another node.
+    pub(super) fn take_next(&self) {
+        self.failures.update(|count| count + 1);
+    }
+
     pub(super) fn all(&self) -> Vec<NodeClient> {
         self.clients.iter().map(|client| client.borrow().clone()).collect()
     }
@@ -128,7 +133,7 @@ impl Nodes {
             error = until_silent(&client), if self.clients.len() > 1 => Err(error),
         };
         if asked.as_ref().is_err_and(Patience::may_pass) {
-            self.failures.update(|count| count + 1);
+            self.take_next();
         }
         asked
     }

@@ -70,8 +70,7 @@ pub(super) async fn recover(
     let recoveries = modules.data_rules(&loaded.settings);
 
     let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
-    let (mut part, only) =
-        extract::Part::split(&arguments.only, &Vec::from_iter(chosen.manifest.modules.keys().cloned()))?;
+    let (mut part, only) = extract::Part::split(&arguments.only, &chosen.modules())?;
     if chosen.later.is_some() && arguments.at.is_none() {
         return Err(CliError::Usage(
             "the archive also has the accident; choose a time before it with --at, or a backup with --number"
@@ -97,7 +96,7 @@ pub(super) async fn recover(
         )));
     }
     let metadata = chosen.metadata()?;
-    let modules = super::snapshots::merging(manifest.modules.keys());
+    let modules = super::snapshots::merging(&chosen.modules());
     let wanted = only.as_ref().map(|only| wanted(only, &modules, &metadata)).transpose()?.unwrap_or_default();
     match chosen.lack_of_items(&wanted.merging_modules()) {
         Some(lack) if arguments.rollback && !arguments.allow_partial => {

@@ -136,10 +136,10 @@ pub(super) fn wanted<'a>(
             }
         };
 
-        let module = modules
-            .iter()
-            .find(|known| *known == module)
-            .ok_or_else(|| wrong("there is no such module".into()))?;
+        let is_its_snapshot = |known: &&String| SnapshotModule::of(known).is_some_and(|it| it.name == module);
+        let module =
+            modules.iter().find(|known| *known == module).or_else(|| modules.iter().find(is_its_snapshot));
+        let module = module.ok_or_else(|| wrong("there is no such module".into()))?;
         wanted.prefixes.insert((module, prefix));
     }
 
@@ -158,7 +158,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     let chosen = Chosen::of(&arguments.place()?, arguments.number, arguments.at)?;
     let Chosen { directory, manifest, later } = &chosen;
     let metadata = chosen.metadata()?;
-    let modules = Vec::from_iter(manifest.modules.keys().cloned());
+    let modules = chosen.modules();
     let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
 
     // Verify the files first, so that a damaged backup changes nothing in the cluster.
@@ -311,6 +311,13 @@ async fn closes_cluster(
     if !is_whole || chosen.later.is_none() || !can_close {
         return Ok(false);
     }
+
+    // Only a restore of entities finds out whether the cluster has some, and then refuses it.
+    let is_unchecked =
+        |module: &String| SnapshotModule::of(module).is_some() && !chosen.modules().contains(module);
+    if cluster.services.iter().any(is_unchecked) {
+        return Ok(false);
+    }
     for module in cluster.services.iter().filter(|module| SnapshotModule::of(module).is_none()) {
         if cluster_has_items(client, module, &[]).await? {
             return Ok(false);
@@ -386,7 +393,8 @@ pub(super) async fn refuse_empty_parts(
     for part in only {
         let mut is_empty = true;
         for (module, prefix) in wanted(std::slice::from_ref(part), modules, metadata)?.prefixes {
-            is_empty &= !saved.has_items(module, &prefix)?;
+            // The entities may all be later than the full backup.
+            is_empty &= SnapshotModule::of(module).is_none() && !saved.has_items(module, &prefix)?;
             if let Some(client) = rolled_back.filter(|_| is_empty) {
                 is_empty = !cluster_has_items(client, module, &prefix).await?;
             }

@@ -173,6 +173,9 @@ pub(crate) fn run(
         }
         None => {}
     }
+    if !arguments.force && std::env::var(bucket::AWAIT_RESTORE).is_ok_and(|value| !value.is_empty()) {
+        bucket::refuse_kept_without_await(directory, &files)?;
+    }
     if arguments.backup.is_some() {
         let verb = if bucket::store_credentials(Path::new(&credentials))? { "wrote" } else { "kept " };
         write_line(

@@ -128,6 +128,11 @@ pub fn has_modules(replication: &Replication) -> bool {
     !replication.services.is_empty()
 }
 
+/// Whether more than half of the members are up, as this node sees it.
+pub fn sees_majority(replication: &Replication) -> bool {
+    replication.sees_majority()
+}
+
 /// The age of the last time to which the archive can restore the modules that merge. `None` without an archive.
 pub fn lag(replication: &Replication) -> Option<Duration> {
     let node = &replication.node;

@@ -46,7 +46,8 @@ impl Archive {
         for segment in self.segments(point.base.segment..point.end_segment) {
             let segment = segment.map_err(|error| self.with_advice(directory, &point, error))?;
             let reach = segment.reach;
-            if at.is_none_or(|at| reach.ended() <= at && !segment.is_untimed) {
+            let items_read = Stamp { ms: reach.ended_ms.max(segment.uncut_ms.unwrap_or(0)), ..reach.ended() };
+            if at.is_none_or(|at| items_read <= at) {
                 point.metadata_segment = segment.metadata_segment;
                 point.items_end_segment = segment.number + 1;
                 point.known = segment.known_before;
@@ -167,15 +168,27 @@ impl Chosen {
         Ok(Self { manifest: point.base.manifest(&directory)?, directory, later: Some((archive, point)) })
     }
 
+    /// A module that was switched on after the full backup is only in the segments.
+    pub(crate) fn modules(&self) -> Vec<String> {
+        let span_of = |(archive, point): &'_ (Archive, Point)| {
+            archive
+                .head
+                .spans()
+                .find(|span| span.number == point.span)
+                .map(|span| span.merging.modules.clone())
+        };
+        let mut modules = self.later.as_ref().and_then(span_of).unwrap_or_default();
+        modules.extend(self.manifest.modules.keys().cloned());
+        Vec::from_iter(modules)
+    }
+
     /// The time of the state for which an archive has `known_ms`. The backup has all that is older than its start.
     fn time_of(&self, known_ms: impl Fn(&Point) -> u64) -> String {
-        let archived_ms = self.later.as_ref().map(|(_, point)| match point.is_chosen {
-            true => known_ms(point).min(point.at_ms),
-            false => known_ms(point),
-        });
+        let Some((archive, point)) = &self.later else { return self.manifest.begun.clone() };
+        let archived_ms = if point.is_chosen { known_ms(point).min(point.at_ms) } else { known_ms(point) };
 
-        // Times in this form sort as text.
-        archived_ms.map(time).unwrap_or_default().max(self.manifest.begun.clone())
+        let begun_ms = parse_time(&self.manifest.begun).unwrap_or(0);
+        time(archived_ms.max(archive.head.earliest_start_ms(&point.base, begun_ms)))
     }
 
     /// The time until which all changes of users, settings and definitions are known.

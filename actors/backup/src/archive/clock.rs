@@ -25,6 +25,13 @@ pub(crate) struct Jump {
     pub(crate) to: Stamp,
 }
 
+impl Jump {
+    /// A time from before the jump, in a form that is too late for neither side of it.
+    pub(crate) fn earliest_of(&self, ms: u64) -> u64 {
+        ms.min(self.to.ms.saturating_sub(self.from_ms.saturating_sub(ms)))
+    }
+}
+
 /// When a step has begun at the earliest, and ended at the latest.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Reading {

@@ -70,6 +70,9 @@ pub(crate) struct Head {
     /// The clusters that have written the archive before this one, which was restored from it.
     #[serde(default)]
     pub(crate) former_clusters: Vec<String>,
+    /// The cluster no longer has `module`. Earlier spans still need its name.
+    #[serde(default)]
+    pub(crate) is_module_gone: bool,
 }
 
 /// How much a span has of the modules that merge, and of the metadata.
@@ -240,6 +243,11 @@ impl Span {
 }
 
 impl Head {
+    /// The module that does not merge, if the cluster has one now.
+    pub(crate) fn followed_module(&self) -> Option<&str> {
+        Some(self.module.as_str()).filter(|module| !module.is_empty() && !self.is_module_gone)
+    }
+
     pub(crate) fn spans(&self) -> impl DoubleEndedIterator<Item = &Span> {
         self.earlier.iter().chain([&self.span])
     }
@@ -283,7 +291,12 @@ impl Head {
             from_ms: before.ms,
             to: Stamp { period: before.period + 1, ms: reading.ended_ms },
         });
-        self.jumps.extend(jump);
+        if let Some(jump) = jump {
+            let Known { items_ms, metadata_ms } = &mut self.span.merging.known;
+            *items_ms = jump.earliest_of(*items_ms);
+            *metadata_ms = jump.earliest_of(*metadata_ms);
+            self.jumps.push(jump);
+        }
 
         // A cut that takes several steps has the time of its first one.
         let begins_cut = self.cursor.as_ref().is_none_or(|cursor| cursor.goal.is_none());
@@ -384,6 +397,14 @@ impl Head {
         }
         pieces.push([first, last]);
         pieces
+    }
+
+    /// The start of a base, such that clocks which were ahead then do not make it seem later than it was.
+    pub(crate) fn earliest_start_ms(&self, base: &Base, begun_ms: u64) -> u64 {
+        let has_jumped_meanwhile = begun_ms > base.from_ms + TOLERANCE_MS;
+        let period = base.period.saturating_sub(u32::from(has_jumped_meanwhile));
+        let later_jumps = self.jumps.iter().filter(|jump| jump.to.period > period);
+        later_jumps.fold(begun_ms, |ms, jump| jump.earliest_of(ms))
     }
 
     /// The places in the history at which the clocks have shown a time.

@@ -33,8 +33,7 @@ struct Header {
     metadata_segment: Option<u64>,
     #[serde(default)]
     known_before: Known,
-    #[serde(default)]
-    is_untimed: bool,
+    uncut_ms: Option<u64>,
 }
 
 /// What a step adds to an archive.
@@ -48,8 +47,8 @@ pub(crate) struct Contribution {
     pub(crate) metadata: Option<Vec<Entry>>,
     /// See [`Segment::known_before`].
     pub(crate) known_before: Known,
-    /// See [`Segment::is_untimed`].
-    pub(crate) is_untimed: bool,
+    /// See [`Segment::uncut_ms`].
+    pub(crate) uncut_ms: Option<u64>,
 }
 
 pub(crate) struct Segment {
@@ -61,8 +60,8 @@ pub(crate) struct Segment {
     pub(crate) metadata_segment: Option<u64>,
     /// What the archive had without this segment. Steps without changes have none, so only the next one can say that.
     pub(crate) known_before: Known,
-    /// Its step has completed no cut, so its items and metadata may be later than `reach`.
-    pub(crate) is_untimed: bool,
+    /// The end of its step, if that has completed no cut. Its items and metadata are then later than `reach`.
+    pub(crate) uncut_ms: Option<u64>,
     previous: Option<Link>,
     compressed: Bytes,
     further_rows: Bytes,
@@ -188,7 +187,7 @@ impl Archive {
     }
 
     pub(crate) fn append(&mut self, contribution: &Contribution) -> Result<(), CliError> {
-        let Contribution { changes, items, metadata, known_before, is_untimed } = contribution;
+        let Contribution { changes, items, metadata, known_before, uncut_ms } = contribution;
         let number = self.head.span.next_segment;
         let writer = self.head.writer_of(number).map(|writer| writer.name.clone());
         let metadata_segment = metadata.as_ref().map(|_| number).or(self.head.metadata_segment);
@@ -198,7 +197,7 @@ impl Archive {
             previous: self.head.last_link.clone(),
             metadata_segment,
             known_before: *known_before,
-            is_untimed: *is_untimed,
+            uncut_ms: *uncut_ms,
         };
 
         let mut content = Vec::new();
@@ -236,7 +235,7 @@ impl Archive {
         let (header, compressed) =
             row.ok_or_else(|| damaged(&self.file_of(number), "it does not have its checksum"))?;
 
-        let Header { reach, writer, previous, metadata_segment, known_before, is_untimed } =
+        let Header { reach, writer, previous, metadata_segment, known_before, uncut_ms } =
             serde_json::from_slice(&header).map_err(|error| damaged(&self.file_of(number), error))?;
         let segment = Segment {
             number,
@@ -244,7 +243,7 @@ impl Archive {
             link,
             metadata_segment,
             known_before,
-            is_untimed,
+            uncut_ms,
             previous,
             compressed,
             further_rows: content,

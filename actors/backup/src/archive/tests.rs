@@ -344,14 +344,10 @@ impl World {
         }
         assert!(members.last() < Some(&restored_calls), "a set has a later call");
 
-        // After a jump of the clocks, a time does not say which calls came before it.
-        let Some((archive, point)) =
-            chosen.later.as_ref().filter(|(archive, _)| archive.head.jumps.is_empty())
-        else {
-            return Ok(());
-        };
+        // The time is read by the clocks of the restored second, whatever they have shown before.
+        let (archive, point) = chosen.later.as_ref().unwrap();
         let known_ms = parse_time(&chosen.time_of_items()).unwrap();
-        let promised = self.calls.iter().take(restored_calls).filter(|(_, ms)| *ms <= known_ms).count();
+        let promised = restored_calls.saturating_sub((point.at_ms.saturating_sub(known_ms) / 1000) as usize);
         assert!(
             (0..promised).all(|call| members.contains(&call)),
             "{members:?} lack one of {promised} calls"
@@ -359,8 +355,9 @@ impl World {
 
         // Without a loss, the promise must not be an empty one.
         let span = archive.head.spans().find(|span| span.number == point.span).unwrap();
-        let is_followed =
-            point.base.losses == Some(span.merging.losses) && point.at_ms > point.base.from_ms + 4000;
+        let is_followed = archive.head.jumps.is_empty()
+            && point.base.losses == Some(span.merging.losses)
+            && point.at_ms > point.base.from_ms + 4000;
         assert!(!is_followed || known_ms + 4000 >= point.at_ms, "the sets are far behind");
         Ok(())
     }
@@ -460,6 +457,20 @@ fn lost_changes_are_reported_until_a_full_backup_has_them() {
 
     world.run(&[Event::FullBackup, Event::Step]);
     assert_eq!([None, Some(in_the_hole_ms)].map(|at_ms| lack(&world, at_ms).is_some()), [false, true]);
+}
+
+#[test]
+fn clocks_that_were_ahead_hide_no_lost_changes() {
+    use Event::{BothClocks, FullBackup, LoseMarks, Restart};
+    for events in [
+        [BothClocks(HOUR_MS), FullBackup, BothClocks(0), LoseMarks, Restart(20)],
+        [BothClocks(HOUR_MS), Event::Step, LoseMarks, BothClocks(0), Restart(20)],
+    ] {
+        let mut world = World::new();
+        world.run(&events);
+        world.restore(None).unwrap();
+        assert!(Chosen::of(&world.root(), None, None).unwrap().lack_of_items(&[MERGING]).is_some());
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::orders::require_no_writer;
 use ringwork_cluster::context::archive::ArchivePosition;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_server::command::client::{CliError, NodeClient, understood};
-use ringwork_server::operate::backup::archive::{ArchiveStatus, STATUS};
+use ringwork_server::operate::backup::archive::{ArchiveStatus, SERVICE_STATUS};
 use ringwork_server::operate::backup::routes::Contents;
 use std::time::Duration;
 
@@ -26,8 +26,9 @@ pub(super) async fn restored_cluster(nodes: &Nodes) -> Result<Contents, CliError
         warn(&format!("waiting until '{PROGRAM} restore' is complete"));
 
         // Each read of the contents is a line in the audit log, so they are not polled.
-        let status =
-            async |client: &NodeClient| understood::<ArchiveStatus>(&client.get(STATUS).await?, client.url());
+        let status = async |client: &NodeClient| {
+            understood::<ArchiveStatus>(&client.get(SERVICE_STATUS).await?, client.url())
+        };
         while nodes.insist(status).await?.is_restoring {
             tokio::time::sleep(RESTORE_POLLED_EVERY).await;
         }

@@ -3,13 +3,13 @@
 
 use super::super::archive::clock::{ArchiveClock, Stamp, TOLERANCE_MS};
 use super::super::archive::{Base, Contribution};
-use super::super::nodes::post_once;
+use super::super::nodes::{contents, post_once};
 use super::super::snapshots::SnapshotModule;
 use super::super::times::time;
 use super::super::{JSON, Patience, warn};
 use super::Following;
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, join_all};
 use ringwork_cluster::backup::rows;
 use ringwork_replication::archive::{StepOrder, StepOutcome};
 use ringwork_server::command::client::{CliError, NodeClient, printable};
@@ -21,6 +21,8 @@ use std::time::Duration;
 /// The other modules wait no longer for the entities.
 const ENTITIES_AWAITED_FOR: Duration = Duration::from_secs(2);
 const INCOMPLETE_WARNED_AFTER: Duration = Duration::from_secs(30);
+/// The asked node may be cut off from the members that have the changes.
+const OTHER_NODE_ASKED_AFTER: Duration = Duration::from_secs(2);
 /// Under heavy writes the steps come sooner, so that no feed overflows.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const FULLNESS_PERCENT_USUAL: Range<u64> = 8..25;
@@ -40,6 +42,8 @@ pub(super) struct ItemSteps {
     pub(super) uncertain_since: Option<Duration>,
     incomplete_since: Option<Duration>,
     has_warned: bool,
+    /// When the asked node has last given a useful answer, or was chosen.
+    node_trusted_at: Duration,
 }
 
 impl ItemSteps {
@@ -65,6 +69,16 @@ impl ItemSteps {
         let obstacle =
             outcome.obstacle.as_deref().unwrap_or(if outcome.has_more { "it is behind" } else { usual });
         self.note_obstacle((!outcome.is_complete).then_some(obstacle), now);
+    }
+
+    /// Whether the next step should go to another node.
+    fn gives_up_node(&mut self, report: &StepReport, now: Duration) -> bool {
+        let is_useful = report.sees_majority && (self.incomplete_since.is_none() || self.has_more);
+        let gives_up = !is_useful && now >= self.node_trusted_at + OTHER_NODE_ASKED_AFTER;
+        if is_useful || gives_up {
+            self.node_trusted_at = now;
+        }
+        gives_up
     }
 
     fn note_obstacle(&mut self, obstacle: Option<&str>, now: Duration) {
@@ -93,7 +107,7 @@ impl Following<'_> {
     /// Returns whether it has completed a cut that was asked for after the last one.
     pub(super) async fn step(&mut self) -> Result<bool, CliError> {
         let head = &self.archive.head;
-        let route = route_of(&head.module);
+        let route = head.followed_module().and_then(route_of);
 
         // The entities refuse a second archive, also if the first is of an earlier release. So they are asked first.
         let is_admitted =
@@ -117,6 +131,7 @@ impl Following<'_> {
             (late_cut, _) => late_cut,
         };
         self.has_waited |= self.entity_request.is_some();
+        let lacks_entities = items.as_ref().is_some_and(|(_, (report, _))| report.snapshot_module.is_none());
         let cut = match cut.transpose() {
             Err(CliError::Refused { code: Some(code), .. }) if code == "archive-gap" => {
                 self.add_gap(
@@ -124,6 +139,16 @@ impl Following<'_> {
                 );
                 tokio::time::sleep(self.arguments.interval).await;
                 return self.save().await.map(|()| false);
+            }
+            Err(error) if is_unknown_route(&error) && lacks_entities => {
+                if self.are_entities_gone().await {
+                    self.add_gap("the program no longer has entities");
+                    self.archive.head.is_module_gone = true;
+                    return self.save().await.map(|()| false);
+                }
+                self.nodes.take_next();
+                tokio::time::sleep(self.arguments.interval).await;
+                None
             }
             cut => cut?,
         };
@@ -133,6 +158,18 @@ impl Following<'_> {
             return Ok(false);
         }
         Ok(self.store(items, cut).await? && is_admitted)
+    }
+
+    /// One node without them proves nothing: a deploy may be bringing them.
+    async fn are_entities_gone(&self) -> bool {
+        let head = &self.archive.head;
+        let has_entities = async |client: NodeClient| {
+            let found = tokio::time::timeout(ENTITIES_AWAITED_FOR, contents(&client)).await.ok()?.ok()?;
+            (found.cluster == head.cluster).then(|| found.services.contains(&head.module))
+        };
+        let answers = join_all(self.nodes.all().into_iter().map(&has_entities)).await;
+
+        !answers.contains(&Some(true)) && 2 * answers.iter().flatten().count() > answers.len()
     }
 
     /// `None` if no request is open, or if it stays so.
@@ -209,7 +246,7 @@ impl Following<'_> {
     async fn continues_with(&mut self, report: &StepReport) -> Result<bool, CliError> {
         let head = &mut self.archive.head;
         let restored_ms = report.status.restored_ms();
-        let new_module = report.snapshot_module.as_ref().filter(|_| head.module.is_empty());
+        let new_module = report.snapshot_module.as_ref().filter(|_| head.followed_module().is_none());
 
         // A node that has not heard of the last restore yet must not cause a second gap.
         if restored_ms > head.restored_ms {
@@ -218,6 +255,7 @@ impl Following<'_> {
             self.save().await?;
         } else if let Some(module) = new_module {
             head.module.clone_from(module);
+            head.is_module_gone = false;
             self.add_gap("the program has got entities");
             self.save().await?;
         } else if !report.status.is_restoring && report.outcome.is_some() {
@@ -231,7 +269,8 @@ impl Following<'_> {
     fn add_gap(&mut self, cause: &str) {
         let head = &mut self.archive.head;
         if head.cursor.is_some() || !head.span.bases.is_empty() {
-            let standbys = if head.module.is_empty() { "" } else { ", and standbys have to begin anew" };
+            let standbys =
+                if head.followed_module().is_none() { "" } else { ", and standbys have to begin anew" };
             warn(&format!(
                 "the archive has a gap after {}: {cause}. It goes on with a full backup{standbys}",
                 time(head.restorable_until_ms())
@@ -261,7 +300,7 @@ impl Following<'_> {
                 Some((request, node_time, decode(&cursor)?))
             }
             // Without entities, every step is a complete cut.
-            (None, Some((request, (report, _)))) if self.archive.head.module.is_empty() => {
+            (None, Some((request, (report, _)))) if self.archive.head.followed_module().is_none() => {
                 Some((request.clone(), Some(report.time), ArchiveCursor::default()))
             }
             (None, _) => None,
@@ -269,15 +308,22 @@ impl Following<'_> {
         let is_complete = cut.as_ref().is_some_and(|(_, _, cursor)| cursor.goal.is_none());
         let has_jumped =
             cut.is_some_and(|(request, node_time, cursor)| self.note_cut(request, node_time, cursor));
-        contribution.is_untimed = !is_complete;
+        contribution.uncut_ms = (!is_complete).then(|| self.archive_clock.at(self.stopwatch()()));
 
         let mut asked_ms = None;
-        if let Some((request, (report, items))) = items {
+        if let Some((request, (mut report, items))) = items {
             asked_ms = Some(self.archive_clock.at(request.start));
             contribution.items = items;
             contribution.metadata = self.metadata.take_unarchived();
-            self.metadata.note_digest(Some(report.metadata_digest));
-            report.outcome.zip(asked_ms).into_iter().for_each(|(outcome, ms)| self.note_items(outcome, ms));
+            self.metadata.note_digest(report.sees_majority.then_some(report.metadata_digest));
+            if let Some((outcome, asked_ms)) = report.outcome.take().zip(asked_ms) {
+                self.note_items(outcome, asked_ms);
+            }
+
+            let now = self.uptime();
+            if self.items.gives_up_node(&report, now) {
+                self.nodes.take_next();
+            }
         }
 
         // If a copy lacks the last segments, only the times in the others tell which seconds it has.
@@ -291,7 +337,7 @@ impl Following<'_> {
         if has_rows || has_jumped || has_new_time && is_complete {
             self.with_room(|archive| archive.append(&contribution)).await?;
             self.segments_until = self.archive.head.span.reach.until();
-            self.has_untimed_segment = contribution.is_untimed;
+            self.has_untimed_segment = !is_complete;
         }
 
         if let Some(asked_ms) = asked_ms.filter(|_| self.metadata.is_archived()) {

@@ -4,10 +4,12 @@ use super::File;
 use ringwork_server::command::client::CliError;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Beside the directory `secret`, because the nodes get all files of that, and must not be able to delete backups.
 pub(super) const CREDENTIALS_FILE: &str = "secret-s3.env";
+
+pub(super) const AWAIT_RESTORE: &str = "RINGWORK__CLUSTER__AWAIT_RESTORE";
 
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const OTHER_VARIABLES: [&str; 3] = ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL"];
@@ -24,9 +26,7 @@ pub(super) fn checked_address(text: &str) -> Result<String, String> {
 pub(super) fn refuse_kept_target(directory: &Path, files: &[File], address: &str) -> Result<(), CliError> {
     let names_it =
         |text: &str| text.split([' ', '"', '\'', ',', ']', '\r', '\n']).any(|word| word == address);
-    let mut paths = files.iter().filter(|file| names_it(&file.text)).map(|file| directory.join(&file.path));
-
-    match paths.find(|path| std::fs::read_to_string(path).is_ok_and(|kept| !names_it(&kept))) {
+    match kept_without(directory, files, names_it) {
         Some(path) => Err(CliError::Usage(format!(
             "{} keeps the archive elsewhere than in {address}; replace it with --force, or write the files of a \
              second cluster with --out",
@@ -34,6 +34,23 @@ pub(super) fn refuse_kept_target(directory: &Path, files: &[File], address: &str
         ))),
         None => Ok(()),
     }
+}
+
+/// Refuses to keep a file that would ignore [`AWAIT_RESTORE`], so that an empty cluster would serve.
+pub(super) fn refuse_kept_without_await(directory: &Path, files: &[File]) -> Result<(), CliError> {
+    match kept_without(directory, files, |text| text.contains(AWAIT_RESTORE)) {
+        Some(path) => Err(CliError::Usage(format!(
+            "{} does not pass {AWAIT_RESTORE} on to the nodes; replace it with --force",
+            path.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// An existing file that lacks something which the new one has.
+fn kept_without(directory: &Path, files: &[File], has_it: impl Fn(&str) -> bool) -> Option<PathBuf> {
+    let mut paths = files.iter().filter(|file| has_it(&file.text)).map(|file| directory.join(&file.path));
+    paths.find(|path| std::fs::read_to_string(path).is_ok_and(|kept| !has_it(&kept)))
 }
 
 /// The content of the file, from the variables that `variable` finds.
@@ -70,6 +87,13 @@ pub(super) fn store_credentials(file: &Path) -> Result<bool, CliError> {
     }
     let text = credentials(|name| std::env::var(name).ok())
         .map_err(|why| CliError::Usage(format!("--backup: {why}, or write {} yourself", file.display())))?;
+    if std::env::var_os("AWS_CA_BUNDLE").is_some() {
+        ringwork_backup::warn(&format!(
+            "the backup service does not get AWS_CA_BUNDLE. If the bucket needs it, give the service that file, and \
+             name it in {}",
+            file.display()
+        ));
+    }
 
     let write = || {
         file.parent().map(std::fs::create_dir_all).transpose()?;
@@ -114,6 +138,16 @@ mod tests {
 
         std::fs::write(directory.path().join("service"), "backup s3://b/shop --follow --keep 30d").unwrap();
         assert!(is_kept("s3://b/shop") && !is_kept("s3://b/sho") && !is_kept("s3://b/shop-test"));
+    }
+
+    #[test]
+    fn a_file_that_cannot_await_a_restore_is_not_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = [File { path: "nodes".to_owned(), text: format!("{AWAIT_RESTORE}:\n") }];
+        for (kept, is_kept) in [(format!("own: 1\n{AWAIT_RESTORE}:"), true), ("own: 1".to_owned(), false)] {
+            std::fs::write(directory.path().join("nodes"), kept).unwrap();
+            assert_eq!(refuse_kept_without_await(directory.path(), &files).is_ok(), is_kept);
+        }
     }
 
     #[test]

@@ -550,7 +550,9 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
     let archive = archive_of(&client).await?;
-    findings.check_archive(&archive);
+    let has_replaced = archive.restore.as_ref().is_some_and(|restore| restore.was_awaited);
+    let entities = if has_entities && has_replaced { client.get("/admin/entities").await.ok() } else { None };
+    findings.check_archive(&archive, entities.is_some_and(|it| !it["lags"]["standby_seconds"].is_null()));
     if arguments.production {
         let status = if has_entities { Some(client.get("/admin/entities").await?) } else { None };
         let lacks_archive = status.is_some_and(|it| it["lags"]["archive_seconds"].is_null())

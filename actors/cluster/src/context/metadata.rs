@@ -198,6 +198,11 @@ pub async fn catch_up(node: &NodeCore) {
     }
 }
 
+/// As [`catch_up`]. Returns whether a majority has answered, so that this node lacks no change that a majority has.
+pub async fn has_caught_up(node: &NodeCore) -> bool {
+    exchange::with_members(node, Awaited::Majority).await
+}
+
 /// Changes the metadata with a function that does the whole change or refuses. If a majority of the members can be
 /// reached, the function sees all changes that were acknowledged before, and no other node makes one meanwhile. When
 /// this returns `Ok`, the change is on disk and in force, here and on the members that answer. After a refusal with the

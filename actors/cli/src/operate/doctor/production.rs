@@ -43,7 +43,8 @@ impl Findings {
         }
     }
 
-    pub(super) fn check_archive(&mut self, status: &ArchiveStatus) {
+    /// A restore opens the entities last. `are_entities_restoring` says that it has not got so far.
+    pub(super) fn check_archive(&mut self, status: &ArchiveStatus, are_entities_restoring: bool) {
         if status.is_restoring {
             let found = match status.restore {
                 Some(_) => "the cluster refuses its clients, because its restore is not complete",
@@ -53,6 +54,9 @@ impl Findings {
             };
             let advice = "run 'ringwork restore', unless that is running; see docs/disaster-recovery.md";
             self.add("archive", true, found.to_owned(), advice);
+        } else if are_entities_restoring {
+            let found = "the entities refuse calls, because their restore is not complete".to_owned();
+            self.add("entities", true, found, "run 'ringwork restore' again, unless it is running");
         } else if let Some(seconds) = status.lag_seconds.filter(|seconds| *seconds > ARCHIVE_LAG_SECONDS_MAX)
         {
             let advice = "see whether 'ringwork backup --follow' runs, and what it says";
@@ -125,11 +129,21 @@ mod tests {
             status.lag_seconds = lag_seconds;
 
             let mut findings = Findings::default();
-            findings.check_archive(&status);
+            findings.check_archive(&status, false);
             Vec::from_iter(findings.0.iter().map(|it| format!("{}: {}", it.severity, it.found)))
         };
 
         assert!(found(None).is_empty() && found(Some(60)).is_empty());
         assert_eq!(found(Some(61)), ["warning: it is 61 s behind"]);
+    }
+
+    #[test]
+    fn a_restore_that_has_not_opened_the_entities_is_a_problem() {
+        let mut findings = Findings::default();
+        findings.check_archive(&ArchiveStatus::default(), true);
+        assert_eq!(
+            Vec::from_iter(findings.0.iter().map(|it| (it.check, it.severity))),
+            [("entities", "problem")]
+        );
     }
 }

@@ -87,8 +87,8 @@ pub(crate) fn serve(node: &Arc<NodeCore>) {
     });
 }
 
-/// Exchanges metadata with all members that are connected.
-pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, ()> {
+/// Exchanges metadata with all members that are connected. Returns whether they are a majority.
+pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, bool> {
     // Boxed, or each crate that changes metadata would compile the exchange again.
     Box::pin(async move {
         let state = node.ring.load().state().clone();
@@ -104,9 +104,10 @@ pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, (
             let ends = began + if done < majority { MAJORITY_WITHIN } else { ALL_WITHIN };
             match tokio::time::timeout(ends.saturating_sub(node.clock.moment()), pending.next()).await {
                 Ok(Some(is_done)) => done += usize::from(is_done),
-                Ok(None) | Err(_) => return,
+                Ok(None) | Err(_) => break,
             }
         }
+        done >= majority
     })
 }
 
@@ -114,7 +115,8 @@ pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, (
 pub(crate) async fn for_confirmation(node: &NodeCore) {
     let view = node.ring.load_full();
     if !scale::is_large(view.state().members().count()) {
-        return with_members(node, Awaited::All).await;
+        with_members(node, Awaited::All).await;
+        return;
     }
 
     let admitted = view.state().members().filter(|(_, member)| member.status().is_waited_for());

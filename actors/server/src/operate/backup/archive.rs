@@ -24,6 +24,8 @@ use std::sync::Arc;
 
 /// The route that says how the cluster is protected.
 pub const STATUS: &str = "/admin/archive";
+/// The same for the service, which may have no other permission than that for backups.
+pub const SERVICE_STATUS: &str = "/admin/backup/archive/status";
 /// The route that returns the next changes.
 pub const STEP: &str = "/admin/backup/archive";
 /// The route after which no changes are kept for an archive.
@@ -76,6 +78,8 @@ pub struct StepReport {
     pub status: ArchiveStatus,
     /// It changes with the users, settings and definitions.
     pub metadata_digest: u64,
+    /// Whether the node sees more than half of the members, and so learns all such changes.
+    pub sees_majority: bool,
     /// The module that does not merge, if the node has one.
     pub snapshot_module: Option<String>,
     /// `None` during a restore.
@@ -97,8 +101,10 @@ pub struct RestoreStep {
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     let step =
         async |state, request, payload| step(state, request, payload).await.unwrap_or_else(Problem::response);
+    for path in [STATUS, SERVICE_STATUS] {
+        config.service(only_get(path, web::get().to(async |state, request| answer(status(state, request)))));
+    }
     config
-        .service(only_get(STATUS, web::get().to(async |state, request| answer(status(state, request)))))
         .service(only_post(STEP, web::post().to(step)))
         .service(only_post(STOP, web::post().to(async |a, b, c| answer(stop(a, b, c).await))))
         .service(only_post(RESTORE, web::post().to(async |a, b, c| answer(note_restore(a, b, c).await))));
@@ -106,8 +112,10 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
 
 pub(crate) fn describe(api: &mut Api) {
     let post = |path| format!("POST {path}");
-    api.route(&format!("GET {STATUS}"), "The lag of the archive, and whether a restore is under way")
-        .answers::<ArchiveStatus>(200);
+    for path in [STATUS, SERVICE_STATUS] {
+        api.route(&format!("GET {path}"), "The lag of the archive, and whether a restore is under way")
+            .answers::<ArchiveStatus>(200);
+    }
     api.route(&post(STEP), "The next changed items for an archive")
         .takes::<StepOrder>()
         .answers_with(200, Some(BINARY));
@@ -169,6 +177,7 @@ async fn step(
         time: StepTime { ended_ms: node.clock.wall_ms(), took_ms },
         status: ArchiveStatus::of(&state)?,
         metadata_digest: digest_of(&node.metadata.current()),
+        sees_majority: archive::sees_majority(links),
         snapshot_module: snapshot_module.map(str::to_owned),
         outcome,
     };

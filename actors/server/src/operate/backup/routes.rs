@@ -80,7 +80,7 @@ pub struct Contents {
     /// The cluster's archive and restore. Earlier releases do not send this.
     #[serde(default)]
     pub archive: ArchiveStatus,
-    /// It changes with `metadata`. Earlier releases do not send this.
+    /// It changes with `metadata`. Null if a majority of the members has not confirmed that, and from earlier releases.
     pub metadata_digest: Option<u64>,
 }
 
@@ -186,7 +186,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     Query::parse_only(&request, &[])?;
     must_serve(&state)?;
     let core = &state.core;
-    metadata::catch_up(core).await;
+    let is_current = metadata::has_caught_up(core).await;
     audit::log(&state, &request, StatusCode::OK);
 
     let current = core.metadata.current();
@@ -215,7 +215,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     let view = core.ring.load();
     Ok(Contents {
         archive: ArchiveStatus::of(&state)?,
-        metadata_digest: Some(archive::digest_of(&current)),
+        metadata_digest: is_current.then(|| archive::digest_of(&current)),
         durable: backup::durable_services(core).into_iter().map(str::to_owned).collect(),
         cluster: view.state().cluster().to_string(),
         partitions: view.size().count(),
