@@ -108,7 +108,10 @@ class Site:
             return lag is not None and asked - lag - 1 > second and any(end > utc(second) for _, end in self.case.covered(self.first))
 
         wait_until("the archive has caught up", has_it, 90, 0.2)
-        return utc(second)
+
+        # That second may have passed before the full backup was finished.
+        is_covered = any(start <= utc(second) <= end for start, end in self.case.covered(self.first))
+        return utc(second) if is_covered else self.next_second()
 
     def destroy(self) -> None:
         self.service.kill()
