@@ -62,6 +62,6 @@ if [ $# -eq 0 ]; then
   tests/drills/half_broken.py "$release/examples/bank" links slow --secured
   tests/drills/deploy_files.py "$release/ringwork"
   tests/drills/production.py "$release/examples/bank"
-  # Last, because an archive exceeds its limit for the CPU at full load, which must not hide the drills above.
-  tests/drills/archive_cost.py "$release/ringwork" memory cpu
+  # At full load an archive exceeds its limit for the CPU; docs/performance.md has both figures.
+  tests/drills/archive_cost.py "$release/ringwork" memory cpu --rate 4000
 fi

@@ -12,6 +12,7 @@ import functools
 import itertools
 import json
 import shutil
+import signal
 import ssl
 import subprocess
 import threading
@@ -517,26 +518,57 @@ def a_successor_without_entities(case: Case) -> None:
         require(f'"{key}"' in node.run("export", "--from", case.address, "--only", "entity:tallies", *options), f"the {key} entity is lost")
 
 
+def switch_kv(node: Node, is_on: bool) -> None:
+    node.stop()
+    node.own_environment["RINGWORK__KV__ENABLED"] = json.dumps(is_on)
+    node.start()
+
+
 def a_module_that_no_full_backup_has(case: Case) -> None:
     site = case.site()
     node = site.first
-    node.stop()
-    node.settings.append("kv.enabled=false")
-    node.start()
+    switch_kv(node, is_on=False)
     site.follow("--interval", "200ms")
     site.next_second()
 
     case.proxy.rule = lambda request: error(403, "AccessDenied") if request.method == "PUT" and "backup-" in request.path else None
     case.cleanup.callback(setattr, case.proxy, "rule", lambda _: None)
-    node.stop()
-    node.settings.pop()
-    node.start()
-    wait_until("kv serves", lambda: node.ask("PUT", "/buckets/b/keys/late", "value", {"content-type": "text/plain"}).ok)
-    wait_until("the export has the module", lambda: '"late"' in node.run("export", "--from", case.address), 30, 0.5)
+    switch_kv(node, is_on=True)
 
+    # A write has no mark if it comes before the first step.
+    put = functools.partial(node.ask, "PUT", "/buckets/b/keys/late", "value", {"content-type": "text/plain"})
+    wait_until("the export has the module", lambda: put().ok and '"late"' in node.run("export", "--from", case.address), 30, 0.5)
+
+    # The module stays in the archive when it is switched off again.
+    switch_kv(node, is_on=False)
+    wait_until("the service warns", lambda: "no node runs kv" in site.log.read_text())
     copy = case.site().first
-    copy.run("restore", case.address)
+    says(copy, ["restore", case.address], "was taken without kv")
     require(copy.must("GET", "/buckets/b/keys/late").text == "value" and site.full_backups() == 1, "the module is not from the segments")
+
+    # When it returns, its feeds know of no change, and only a further full backup has its data.
+    case.proxy.rule = lambda _: None
+    node.run("backup", case.address, "--full")
+    switch_kv(node, is_on=True)
+    wait_until("a further full backup", lambda: site.full_backups() == 3, 90)
+    require('"late"' in node.run("export", "--from", case.address), "the module has lost its earlier data")
+
+
+def a_frozen_service_returns(case: Case) -> None:
+    site = case.site()
+    site.follow("--interval", "200ms")
+    site.next_second()
+
+    frozen = site.service
+    frozen.send_signal(signal.SIGSTOP)
+    site.follow("--interval", "200ms")
+    write_all(site.first, "ann", ["chat"])
+    site.next_second()
+
+    frozen.send_signal(signal.SIGCONT)
+    require(frozen.wait(60) == 1, "two services write the archive")
+    site.next_second()
+    require(not site.full_backups() and "may lack" not in site.log.read_text(), site.log.read_text())
 
 
 def the_last_node_has_been_away(case: Case) -> None:
@@ -622,6 +654,7 @@ CASES: list[Callable[[Case], None]] = [
     entities_come_and_fail,
     a_successor_without_entities,
     a_module_that_no_full_backup_has,
+    a_frozen_service_returns,
     the_last_node_has_been_away,
     orders_beyond_their_limits,
     an_idle_cluster,

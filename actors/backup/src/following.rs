@@ -347,14 +347,7 @@ impl Following<'_> {
             self.base_backoff = BASE_BACKOFF;
         }
 
-        // During a deploy, the node that was asked may lack a module.
-        let has_all = span.merging.modules.iter().all(|module| manifest.modules.contains_key(module));
-        self.archive.head.add_base(
-            manifest.number,
-            manifest.sha256(),
-            taken.segment,
-            has_all.then_some(taken.losses),
-        );
+        self.archive.head.add_base(manifest, taken.segment, taken.losses);
         self.archive.save_with_copy()?;
 
         self.watch.read_soon();

@@ -189,7 +189,8 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
         warn(&format!("{module} is left out, because the cluster does not have that module"));
     }
     let later = later.filter(|(archive, _)| cluster.services.contains(&archive.head.module));
-    merging_modules.retain(|module| cluster.services.contains(module));
+    merging_modules
+        .retain(|module| cluster.services.contains(module) && manifest.modules.contains_key(module));
     if !arguments.only.is_empty() && wanted.prefixes.is_empty() {
         return Err(CliError::Failed(format!(
             "backup {} has no items of {}",

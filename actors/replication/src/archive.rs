@@ -58,6 +58,8 @@ impl Wire for Receipt {}
 struct Heard {
     feed: FeedId,
     run: u64,
+    /// The run of the service before that one.
+    former_run: Option<u64>,
     until_ms: u64,
     at: Moment,
 }
@@ -186,17 +188,20 @@ fn next_receipt(
     let Request { feed, order, .. } = request;
     let mut heard = locked(&replication.archiving.heard);
     let is_same_run = heard.is_some_and(|heard| heard.run == order.run);
+    let former_run = heard.and_then(|heard| if is_same_run { heard.former_run } else { Some(heard.run) });
+    let is_replaced = heard.is_some_and(|heard| heard.former_run == Some(order.run));
 
     let segment = match stored.map_or(0, |receipt| receipt.segment) {
         GONE_BACK if !confirms_last_answer => GONE_BACK,
         GONE_BACK => order.segment,
         confirmed if confirmed <= order.segment => order.segment,
         _ if is_same_run => return Err("the archive has taken a later step".to_owned()),
+        _ if is_replaced => return Err("another service has continued the archive; end this one".to_owned()),
         _ => GONE_BACK,
     };
 
     let at = replication.node.clock.moment();
-    *heard = Some(Heard { feed: *feed, run: order.run, until_ms: order.until_ms, at });
+    *heard = Some(Heard { feed: *feed, run: order.run, former_run, until_ms: order.until_ms, at });
     Ok(Receipt { feed: *feed, segment, until_ms: order.until_ms })
 }
 

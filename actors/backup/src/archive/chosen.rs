@@ -159,7 +159,8 @@ impl Chosen {
         };
 
         let mut point = archive.point(&directory, at_ms)?;
-        let base = archive.intact_base(&directory, &point)?;
+        let mut base = archive.intact_base(&directory, &point)?;
+        base.modules.extend(point.base.modules.iter().cloned());
         if base.losses != point.base.losses {
             // The segments since this earlier base lack some changes.
             point.known.items_ms = 0;
@@ -170,14 +171,8 @@ impl Chosen {
 
     /// A module that was switched on after the full backup is only in the segments.
     pub(crate) fn modules(&self) -> Vec<String> {
-        let span_of = |(archive, point): &'_ (Archive, Point)| {
-            archive
-                .head
-                .spans()
-                .find(|span| span.number == point.span)
-                .map(|span| span.merging.modules.clone())
-        };
-        let mut modules = self.later.as_ref().and_then(span_of).unwrap_or_default();
+        let mut modules =
+            self.later.as_ref().map(|(_, point)| point.base.modules.clone()).unwrap_or_default();
         modules.extend(self.manifest.modules.keys().cloned());
         Vec::from_iter(modules)
     }
@@ -206,16 +201,28 @@ impl Chosen {
         Manifest { begun: self.time_of_metadata(), ..self.manifest.clone() }
     }
 
-    /// Says so if an archive has these modules, which merge, only up to a much earlier time than the chosen one.
+    /// Says so if an archive lacks the beginning of these modules, which merge, or ends long before the chosen time.
     pub(crate) fn lack_of_items(&self, modules: &[&str]) -> Option<String> {
         let (archive, point) = self.later.as_ref().filter(|_| !modules.is_empty())?;
-        let known = self.time_of_items();
+        let (saved, unsaved): (Vec<_>, Vec<_>) =
+            modules.iter().copied().partition(|module| self.manifest.modules.contains_key(*module));
+        let beginning = (!unsaved.is_empty()).then(|| {
+            let number = self.manifest.number;
+            format!(
+                "backup {number} was taken without {}, so the archive has only later changes of that",
+                unsaved.join(", ")
+            )
+        });
 
-        archive.head.is_far_behind(parse_time(&known).unwrap_or(0), point.at_ms).then(|| {
+        let known = self.time_of_items();
+        let is_behind =
+            !saved.is_empty() && archive.head.is_far_behind(parse_time(&known).unwrap_or(0), point.at_ms);
+        let end = is_behind.then(|| {
             format!(
                 "the archive has all changes of {} only until {known}; it may lack writes and deletions since then",
-                modules.join(", ")
+                saved.join(", ")
             )
-        })
+        });
+        beginning.into_iter().chain(end).reduce(|one, other| format!("{one}; {other}"))
     }
 }

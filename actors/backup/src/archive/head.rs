@@ -1,5 +1,6 @@
 //! What an archive has, which times that covers, and what has expired. These rules do no I/O.
 
+use super::super::files::Manifest;
 use super::super::times::time;
 use super::clock::{Jump, Reading, Stamp, TOLERANCE_MS};
 use ringwork_cluster::context::archive::ArchivePosition;
@@ -78,6 +79,7 @@ pub(crate) struct Head {
 /// How much a span has of the modules that merge, and of the metadata.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Merging {
+    /// Those that some node ran at the last step.
     pub(crate) modules: BTreeSet<String>,
     /// How often changes were lost. Only a base that began afterwards has them.
     pub(crate) losses: u64,
@@ -150,6 +152,9 @@ pub(crate) struct Base {
     pub(crate) damage: Damage,
     /// [`Merging::losses`] when it began. `None` if the segments do not continue all its modules that merge.
     pub(crate) losses: Option<u64>,
+    /// Those of the backup, and those that have run while it was the newest base.
+    #[serde(default)]
+    pub(crate) modules: BTreeSet<String>,
 }
 
 /// What is wrong with a base, or with the segments up to the next one.
@@ -223,6 +228,16 @@ impl Span {
     /// Whether the newest base and the segments since lack no change of the modules that merge.
     pub(crate) fn follows_items(&self) -> bool {
         self.bases.last().is_some_and(|base| base.losses == Some(self.merging.losses))
+    }
+
+    /// A module that was switched off during a backup may have had data, which no change will bring.
+    fn note_modules(&mut self) {
+        if let Some(base) =
+            self.bases.last_mut().filter(|base| !self.merging.modules.is_subset(&base.modules))
+        {
+            base.modules.extend(self.merging.modules.iter().cloned());
+            base.losses = None;
+        }
     }
 
     /// The first and the last time of each stretch without known damage.
@@ -331,10 +346,12 @@ impl Head {
     /// Records a step of the modules that merge, which has begun at this time.
     pub(crate) fn advance_items(&mut self, outcome: StepOutcome, asked_ms: u64) {
         self.span.merging.losses += u64::from(outcome.loss.is_some());
+        self.span.merging.modules = outcome.modules;
+        self.span.note_modules();
+
         if outcome.is_complete && self.span.follows_items() {
             self.span.merging.known.items_ms = asked_ms;
         }
-        self.span.merging.modules = outcome.modules;
         self.items_cursor = outcome.cursor;
     }
 
@@ -367,23 +384,25 @@ impl Head {
         self.metadata_segment = None;
     }
 
-    /// Adds a backup that began before `segment`, and ended before the last step.
-    pub(crate) fn add_base(&mut self, backup: u32, sha256: String, segment: u64, losses: Option<u64>) {
+    /// Adds a backup that began before `segment` and after so many losses, and ended before the last step.
+    pub(crate) fn add_base(&mut self, manifest: &Manifest, segment: u64, losses: u64) {
         let Span { bases, reach, .. } = &mut self.span;
         let in_segments =
             bases.last_mut().and_then(|last| last.damage.in_segments.take_if(|it| it.segment >= segment));
 
         bases.push(Base {
-            backup,
-            sha256,
+            backup: manifest.number,
+            sha256: manifest.sha256(),
             segment,
             cut: reach.cut,
             from_ms: reach.ended_ms,
             period: reach.period,
             link: self.last_link.clone(),
             damage: Damage { in_backup: false, in_segments },
-            losses,
+            losses: Some(losses),
+            modules: manifest.modules.keys().cloned().collect(),
         });
+        self.span.note_modules();
     }
 
     /// Splits a stretch where the clocks have jumped.

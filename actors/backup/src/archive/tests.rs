@@ -223,7 +223,7 @@ impl World {
         directory.save(&manifest).unwrap();
 
         self.step();
-        self.archive.head.add_base(number, manifest.sha256(), segment, Some(losses));
+        self.archive.head.add_base(&manifest, segment, losses);
         self.archive.save().unwrap();
     }
 

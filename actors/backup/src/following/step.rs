@@ -21,8 +21,8 @@ use std::time::Duration;
 /// The other modules wait no longer for the entities.
 const ENTITIES_AWAITED_FOR: Duration = Duration::from_secs(2);
 const INCOMPLETE_WARNED_AFTER: Duration = Duration::from_secs(30);
-/// The asked node may be cut off from the members that have the changes.
-const OTHER_NODE_ASKED_AFTER: Duration = Duration::from_secs(2);
+/// If the other nodes are lost, each attempt at them delays the changes of the last one.
+const NODE_KEPT_FOR: Duration = Duration::from_secs(5);
 /// Under heavy writes the steps come sooner, so that no feed overflows.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const FULLNESS_PERCENT_USUAL: Range<u64> = 8..25;
@@ -42,8 +42,7 @@ pub(super) struct ItemSteps {
     pub(super) uncertain_since: Option<Duration>,
     incomplete_since: Option<Duration>,
     has_warned: bool,
-    /// When the asked node has last given a useful answer, or was chosen.
-    node_trusted_at: Duration,
+    keeps_node_until: Duration,
 }
 
 impl ItemSteps {
@@ -71,12 +70,11 @@ impl ItemSteps {
         self.note_obstacle((!outcome.is_complete).then_some(obstacle), now);
     }
 
-    /// Whether the next step should go to another node.
-    fn gives_up_node(&mut self, report: &StepReport, now: Duration) -> bool {
-        let is_useful = report.sees_majority && (self.incomplete_since.is_none() || self.has_more);
-        let gives_up = !is_useful && now >= self.node_trusted_at + OTHER_NODE_ASKED_AFTER;
-        if is_useful || gives_up {
-            self.node_trusted_at = now;
+    /// Whether the next step should go to another node, because this one is cut off from the members with the changes.
+    fn gives_up_node(&mut self, sees_majority: bool, now: Duration) -> bool {
+        let gives_up = !sees_majority && now >= self.keeps_node_until;
+        if gives_up {
+            self.keeps_node_until = now + NODE_KEPT_FOR;
         }
         gives_up
     }
@@ -311,17 +309,17 @@ impl Following<'_> {
         contribution.uncut_ms = (!is_complete).then(|| self.archive_clock.at(self.stopwatch()()));
 
         let mut asked_ms = None;
-        if let Some((request, (mut report, items))) = items {
+        if let Some((request, (report, items))) = items {
             asked_ms = Some(self.archive_clock.at(request.start));
             contribution.items = items;
             contribution.metadata = self.metadata.take_unarchived();
             self.metadata.note_digest(report.sees_majority.then_some(report.metadata_digest));
-            if let Some((outcome, asked_ms)) = report.outcome.take().zip(asked_ms) {
+            if let Some((outcome, asked_ms)) = report.outcome.zip(asked_ms) {
                 self.note_items(outcome, asked_ms);
             }
 
             let now = self.uptime();
-            if self.items.gives_up_node(&report, now) {
+            if self.items.gives_up_node(report.sees_majority, now) {
                 self.nodes.take_next();
             }
         }
@@ -355,6 +353,11 @@ impl Following<'_> {
             warn(&printable(&format!(
                 "the archive may lack writes since {}: {loss}. It takes a full backup, which has them",
                 time(head.items_until_ms())
+            )));
+        }
+        for module in head.span.merging.modules.difference(&outcome.modules) {
+            warn(&printable(&format!(
+                "no node runs {module} any more, so the next full backups will lack its data"
             )));
         }
         head.advance_items(outcome, asked_ms);

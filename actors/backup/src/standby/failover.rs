@@ -130,8 +130,8 @@ pub(crate) async fn run(arguments: &RestoreArguments, output: &mut dyn Write) ->
 
     if nodes.insist(contents).await?.archive.is_restoring {
         return Err(CliError::Failed(
-            "this cluster waits for the restore of all its modules, and cannot be a standby; run the command without \
-             --follow and --finish"
+            "this cluster waits for the restore of all its modules. For a standby, start it empty and without \
+             cluster.await_restore. To replace a lost cluster, run the command without --follow and --finish"
                 .to_owned(),
         ));
     }
