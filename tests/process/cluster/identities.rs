@@ -142,7 +142,10 @@ fn rollback_to_snapshot_loses_no_later_write() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
     let path = |number: u32| format!("/buckets/b/counters/c{number}");
     let add = |cluster: &Cluster, amount: &str| {
-        (0..20).for_each(|number| assert_eq!(cluster.ask(2, "POST", &path(number), amount).status, 204));
+        for number in 0..20 {
+            let answer = cluster.ask(2, "POST", &path(number), amount);
+            assert_eq!(answer.status, 204, "adding {amount} to c{number}: {}", answer.body);
+        }
     };
     cluster.ask(2, "PUT", "/buckets/b/props", r#"{"props": {"allow_mult": true}}"#);
     add(&cluster, "1");

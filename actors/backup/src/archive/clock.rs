@@ -26,9 +26,10 @@ pub(crate) struct Jump {
 }
 
 impl Jump {
-    /// A time from before the jump, in a form that is too late for neither side of it.
+    /// A time from before the jump, in a form that is too late for neither side of it. Nobody knows how far clocks have
+    /// gone back, because the service may have been down. Zero would mean that there is no such time.
     pub(crate) fn earliest_of(&self, ms: u64) -> u64 {
-        ms.min(self.to.ms.saturating_sub(self.from_ms.saturating_sub(ms)))
+        if self.to.ms < self.from_ms { ms.min(1) } else { ms }
     }
 }
 

@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// A step reads no further feed beyond so many marks, because their items would hardly fit into its answer.
 const MARKS_READ_MAX: usize = 65_536;
-/// The copies of new items that all feeds of one module on a node keep between two steps. Others are read from the store.
+/// The copies of new items that a node keeps of one module between two steps. Others are read from the store.
 const NEW_BYTES_OF_A_MODULE_MAX: usize = 8 << 20;
 
 /// Where a feed is. All members go through their feeds in this order, so that a step has the same keys of each replica.

@@ -85,8 +85,8 @@ pub struct Confirmation {
 
 /// Tasks from a sender.
 pub enum LinkTask {
-    /// Return the changes of a feed. If there is no such feed, begin it. Keep up to so many bytes of [`NewItems`] for the
-    /// next time.
+    /// Return the changes of a feed. If there is no such feed, begin it. Keep up to so many bytes of [`NewItems`]
+    /// for the next time.
     Read(FeedName, usize, oneshot::Sender<Result<LinkChanges, StoreError>>),
     /// Remove the marks of what the target has, and store the progress of the comparison.
     Confirm(Confirmation),
