@@ -1,5 +1,8 @@
 //! Resolves the host names of other nodes. While that fails, a member is dialled where it was last found; the handshake
 //! checks who answers there. The system does not tell a name server that is down from a name that is unknown.
+//!
+//! A cached answer can be as wrong as none: a pod that is replaced keeps its name, and gets another address. So a
+//! member is also dialled where it has last connected from.
 
 use super::error::DialError;
 use ringwork_platform::locks::locked;
@@ -12,9 +15,24 @@ use std::time::Duration;
 /// Beyond this number, all names are forgotten.
 const NAMES_MAX: usize = 4096;
 
-/// What the members' names were last resolved to.
+/// What is known of the members' names.
 #[derive(Default)]
-pub(super) struct Names(Mutex<BTreeMap<String, Vec<SocketAddr>>>);
+pub(super) struct Names(Mutex<BTreeMap<String, Known>>);
+
+#[derive(Default)]
+struct Known {
+    /// The last answer of the name server.
+    found: Vec<SocketAddr>,
+    /// Where the member has connected from since that answer last changed.
+    caller: Option<SocketAddr>,
+}
+
+impl Known {
+    /// The caller comes last, because it may only be a gateway.
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.found.iter().copied().chain(self.caller.filter(|caller| !self.found.contains(caller))).collect()
+    }
+}
 
 /// The addresses to dial.
 pub(super) struct Resolved {
@@ -48,12 +66,15 @@ impl Names {
         found: io::Result<Vec<SocketAddr>>,
     ) -> Result<Resolved, DialError> {
         match found {
-            Ok(addresses) => {
-                if is_member {
-                    self.with_room().insert(address.to_owned(), addresses.clone());
-                }
-                Ok(Resolved { addresses, failure: None })
+            Ok(found) if is_member => {
+                let mut all = self.with_room();
+                let known = all.entry(address.to_owned()).or_default();
+                // A new answer is later than the call.
+                let has_changed = !known.found.is_empty() && !found.iter().any(|it| known.found.contains(it));
+                *known = Known { found, caller: known.caller.filter(|_| !has_changed) };
+                Ok(Resolved { addresses: known.addresses(), failure: None })
             }
+            Ok(addresses) => Ok(Resolved { addresses, failure: None }),
             // It is no host with a port.
             Err(source) if source.kind() == io::ErrorKind::InvalidInput => {
                 Err(DialError::Unreachable { address: address.to_owned(), source })
@@ -61,7 +82,7 @@ impl Names {
             Err(error) => {
                 let failure = DialError::Unresolved { address: address.to_owned(), why: error.to_string() };
                 match locked(&self.0).get(address).filter(|_| is_member) {
-                    Some(addresses) => Ok(Resolved { addresses: addresses.clone(), failure: Some(failure) }),
+                    Some(known) => Ok(Resolved { addresses: known.addresses(), failure: Some(failure) }),
                     None => Err(failure),
                 }
             }
@@ -71,11 +92,12 @@ impl Names {
     /// The member with this address has connected from `host`. After a restart, nothing else may be known of it.
     pub(super) fn note_caller(&self, address: &str, host: IpAddr) {
         if let Some(port) = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
-            self.with_room().entry(address.to_owned()).or_insert_with(|| vec![SocketAddr::new(host, port)]);
+            self.with_room().entry(address.to_owned()).or_default().caller =
+                Some(SocketAddr::new(host, port));
         }
     }
 
-    fn with_room(&self) -> MutexGuard<'_, BTreeMap<String, Vec<SocketAddr>>> {
+    fn with_room(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
         let mut last_found = locked(&self.0);
         if last_found.len() >= NAMES_MAX {
             last_found.clear();
@@ -100,7 +122,13 @@ mod tests {
         names.note_caller("n2.test:8099", [10, 0, 0, 1].into());
         assert_eq!(resolved(true, failure()), Some(at(1)));
 
+        assert_eq!(resolved(true, Ok(at(1))), Some(at(1)));
         assert_eq!(resolved(true, Ok(at(2))), Some(at(2)));
         assert_eq!((resolved(true, failure()), resolved(false, failure())), (Some(at(2)), None));
+
+        // It has moved, and the name server does not know that yet.
+        names.note_caller("n2.test:8099", [10, 0, 0, 3].into());
+        assert_eq!(resolved(true, Ok(at(2))), Some([at(2), at(3)].concat()));
+        assert_eq!((resolved(false, Ok(at(2))), resolved(true, Ok(at(3)))), (Some(at(2)), Some(at(3))));
     }
 }

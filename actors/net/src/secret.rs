@@ -55,6 +55,13 @@ fn now(clock: &Clock) -> Duration {
 
 /// The key's file mode is not checked. Containers get it as a mounted file of another user, in a private directory.
 fn authority_in(directory: &Path) -> Result<Authority, CertificateError> {
+    let key = directory.join(AUTHORITY_KEY_FILE);
+    if std::fs::File::open(&key).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        let why = "this user may not read it. A container needs mode 644 for the files, and their directory keeps \
+                   other users out; 'deploy' sets both";
+        return Err(wrong(&key, why));
+    }
+
     let text = |name| read(&directory.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     Authority::open(&text(AUTHORITY_FILE)?, &text(AUTHORITY_KEY_FILE)?)
         .map_err(|error| wrong(directory, error))
