@@ -307,6 +307,10 @@ pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
         Err(error) => error.exit(),
     };
 
+    if !matches!(matches.subcommand_name(), Some("start" | "dev")) {
+        start::end_at_signal();
+    }
+
     let ((modules, own), in_json) = (modules.take_commands(), has_flag(&matches, "json"));
     if let Err(error) = refuse_urls(&matches) {
         return ExitCode::from(report(Err(error), in_json));

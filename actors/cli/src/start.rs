@@ -175,6 +175,21 @@ impl Signals {
     }
 }
 
+/// Lets SIGTERM and Ctrl-C end a command that is no node. The first process of a container would ignore them.
+pub(crate) fn end_at_signal() {
+    let wait = async || {
+        let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
+        let (_, index, _) = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+        std::io::Result::Ok([130, 143][index])
+    };
+
+    // The command may block its own thread, for example while a bucket does not answer.
+    if std::process::id() == 1 {
+        let thread = std::thread::Builder::new().name("ringwork-signals".to_owned());
+        let _ = thread.spawn(move || actix_rt::System::new().block_on(wait()).map(std::process::exit));
+    }
+}
+
 /// Waits for one of these signals.
 async fn any(signals: &mut [Signal]) {
     select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
@@ -208,7 +223,8 @@ async fn serve(
         id = %core.id,
         boot = core.boot.0,
         data = %settings.node.data_dir.display(),
-        "ready at http://{}",
+        "ready at {}://{}",
+        scheme(&served),
         served.address()
     );
     print_examples(settings, &served);
@@ -240,8 +256,7 @@ async fn serve(
         if let Some(application) = application.filter(|_| ended.is_none()) {
             // A node that drains fails its readiness probe, but still serves the application's last requests.
             let timeout = settings.http.shutdown_timeout.duration();
-            let drained = served.node().core().modules.draining.drain(timeout);
-            ended = tokio::join!(tokio::time::timeout(timeout, application), drained).0.ok();
+            ended = tokio::join!(tokio::time::timeout(timeout, application), served.drain()).0.ok();
             if ended.is_none() {
                 tracing::warn!(target: LOG_TARGET, "the application has not ended within {timeout:?}");
             }
@@ -290,9 +305,13 @@ fn start_again(log: &Log) -> CliError {
     failed(format!("the node has a new identity, and must be started again: {error}"))
 }
 
+fn scheme(served: &Served) -> &'static str {
+    if served.is_secured() { "https" } else { "http" }
+}
+
 fn dashboard_url(settings: &Settings, served: &Served) -> String {
     let address = settings.http.operators_address.parse().unwrap_or(served.address());
-    format!("{}://{address}/admin/ui", if served.is_secured() { "https" } else { "http" })
+    format!("{}://{address}/admin/ui", scheme(served))
 }
 
 /// Shows a new user what to try. Scripts may read all output of a configured node as its log, so they get nothing.

@@ -5,4 +5,5 @@ pub mod handoff_metrics;
 pub(crate) mod handoff_status;
 pub mod safety;
 pub(crate) mod setting_administration;
+pub mod sparing;
 pub mod verdicts;

@@ -11,7 +11,7 @@ pub use preparation::check;
 use crate::modules::{Modules, Stopping};
 use crate::operate;
 use crate::settings::methods::MethodSettings;
-use crate::settings::production::{self, AutomationSettings};
+use crate::settings::production::{self, AutomationSettings, DrainSettings};
 use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::scrub::ScrubSettings;
 use crate::settings::streams::StreamSettings;
@@ -112,6 +112,7 @@ pub struct Served {
     handle: ServerHandle,
     closing: watch::Sender<bool>,
     shutdown_timeout: Duration,
+    drain_delay: Duration,
     stopping: Vec<Stopping>,
 }
 
@@ -252,6 +253,7 @@ async fn start_serving(
     states.memory_bytes_max = memory.total_bytes;
     states.add(crate::settings::shared::values(settings));
     states.add(operate::automation::LastScrape::default());
+    states.add(operate::backup::archive::ArchivedUntil::default());
     if let Some(space) = node.core().store.space() {
         space.limit(free_bytes_min(settings, space.usage().disk_bytes), memory.unflushed_bytes);
     }
@@ -317,7 +319,8 @@ async fn start_serving(
 
     state.ready.store(true, Ordering::Relaxed);
     let shutdown_timeout = settings.http.shutdown_timeout.duration();
-    Ok(Served { node, state, handle, closing, shutdown_timeout, stopping })
+    let drain_delay = settings.section::<DrainSettings>().drain_delay.duration();
+    Ok(Served { node, state, handle, closing, shutdown_timeout, drain_delay, stopping })
 }
 
 /// Begins to build a node that takes part in a cluster.
@@ -498,13 +501,29 @@ impl Served {
         }
     }
 
+    /// Fails the readiness probe, and serves until the clients have moved and the steps and effects have ended.
+    #[doc(hidden)]
+    pub async fn drain(&self) {
+        let draining = &self.node.core().modules.draining;
+        let has_delay = !self.drain_delay.is_zero() && operate::health::is_ready(&self.state);
+        let delay = async {
+            if has_delay {
+                draining.close_connections(true);
+                tokio::time::sleep(self.drain_delay).await;
+            }
+        };
+
+        tokio::join!(delay, draining.drain(self.shutdown_timeout));
+        draining.dismiss_idle_connections();
+    }
+
     /// Shuts down gracefully: finishes the steps, effects and requests in flight, stops the vnodes and syncs the store.
     pub async fn stop(self) -> Result<(), StartError> {
         let (timeout, clock) = (self.shutdown_timeout, self.node.core().clock.clone());
-        let deadline = clock.moment() + timeout;
+        let deadline = clock.moment() + self.drain_delay + timeout;
         let left = || deadline.saturating_sub(clock.moment()).max(timeout.min(LAST_STEPS_WITHIN));
 
-        self.node.core().modules.draining.drain(timeout).await;
+        self.drain().await;
         self.node.core().modules.stop_actors(left()).await;
         self.node.refuse_new_work();
         self.closing.send_replace(true);

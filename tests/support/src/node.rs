@@ -366,7 +366,7 @@ impl Drop for RunningNode {
 
 /// The address in the log line "ready at", once it is written in full.
 fn reported_address(log: &str) -> Option<SocketAddr> {
-    let (_, rest) = log.split_once("ready at http://")?;
+    let (_, rest) = log.split_once("ready at http")?.1.split_once("://")?;
     let (address, _) = rest.split_once(['"', ' ', '\n'])?;
     address.parse().ok()
 }

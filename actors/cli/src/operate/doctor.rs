@@ -555,9 +555,9 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
     findings.check_archive(&archive, entities.is_some_and(|it| !it["lags"]["standby_seconds"].is_null()));
     if arguments.production {
         let status = if has_entities { Some(client.get("/admin/entities").await?) } else { None };
-        let lacks_archive = status.is_some_and(|it| it["lags"]["archive_seconds"].is_null())
-            || archive.has_merging_modules && archive.lag_seconds.is_none();
-        findings.check_production(&overview, lacks_archive);
+        let of_entities = status.map(|it| it["lags"]["archive_seconds"].as_u64());
+        let of_others = archive.has_merging_modules.then_some(archive.lag_seconds);
+        findings.check_production(&overview, &Vec::from_iter(of_entities.into_iter().chain(of_others)));
     }
     let Findings(findings) = findings;
 

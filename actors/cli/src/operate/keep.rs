@@ -25,6 +25,7 @@ Example:
   ringwork cluster keep n1 n2 n3";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const OTHER_NODES_MAX: usize = 3;
 const CANCEL_ATTEMPTS_MAX: usize = 15;
 /// How long no node may answer. A load balancer may still send requests to a node that has just left.
 const UNANSWERED_MAX: Duration = Duration::from_secs(60);
@@ -54,16 +55,30 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     let mut answered_at = begun;
     let mut shown = String::new();
     call_off_leaves(&node.client()?, &kept).await?;
+
+    let mut urls = vec![node.node.clone()];
     loop {
         // Each attempt has a new connection, which may reach another node.
-        let obstacle = match overview(&node.client()?).await {
+        let obstacle = match overview(&NodeClient::new(&urls[0])?).await {
+            // It cannot report its own end, so the next attempt goes to a node that stays.
+            Ok(overview) if excluded.contains(&overview.cluster.node) && urls.len() == 1 => {
+                urls.splice(..0, urls_of(&overview, &kept, &node.node));
+                urls.push(node.node.clone());
+                continue;
+            }
             Ok(overview) => {
                 answered_at = clock.moment();
                 let Some(obstacle) = obstacle(&overview, &excluded) else { break };
                 obstacle
             }
+            Err(error) if clock.moment() > answered_at + UNANSWERED_MAX && urls.len() > 1 => {
+                return Err(CliError::Failed(format!("{error}. Run the command again at a node that stays")));
+            }
             Err(error) if clock.moment() > answered_at + UNANSWERED_MAX => return Err(error),
-            Err(error) => error.to_string(),
+            Err(error) => {
+                urls.rotate_left(1);
+                error.to_string()
+            }
         };
 
         if obstacle != shown && !node.json {
@@ -87,6 +102,18 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
             &format!("there are no members other than {}", Vec::from_iter(kept).join(", ")),
         ),
     }
+}
+
+/// Where these members probably serve HTTP: at the hosts that they advertise, with the scheme of `given`.
+fn urls_of(overview: &Overview, names: &BTreeSet<String>, given: &str) -> Vec<String> {
+    let scheme = given.split_once("://").map_or("http", |(scheme, _)| scheme);
+    let url_of = |member: &MemberStatus| {
+        let (host, _) = member.address.rsplit_once(':')?;
+        let (_, port) = overview.reports.get(&member.name)?.http_address.rsplit_once(':')?;
+        Some(format!("{scheme}://{host}:{port}")).filter(|url| NodeClient::new(url).is_ok())
+    };
+    let members = overview.cluster.members.iter().filter(|member| names.contains(&member.name));
+    members.filter_map(url_of).take(OTHER_NODES_MAX).collect()
 }
 
 /// Changes the setting, and returns its new value.

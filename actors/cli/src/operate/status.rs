@@ -3,13 +3,16 @@
 
 use crate::operate::cluster::{claimant, members_table, obstacles, ring_line, understood};
 use awc::http::Method;
+use deploy_steps::{Archiving, Sparing};
 use ringwork_cluster::cluster::administration::{Availability, MemberStatus};
 use ringwork_cluster::operator::safety::Safety;
 use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::backoff::Backoff;
+use ringwork_platform::time::Clock;
 use ringwork_server::command::client::{
     CliError, NodeArguments, NodeClient, explanation, json_line, printable, write_line,
 };
+use ringwork_server::command::progress::Progress;
 use ringwork_server::operate::programs::screen as programs;
 use ringwork_server::operate::safety;
 use serde::Deserialize;
@@ -17,6 +20,7 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
 
+mod deploy_steps;
 #[cfg(test)]
 mod tests;
 
@@ -44,14 +48,18 @@ const DEPTH_MAX: usize = 4;
 /// The polling interval of `wait`. It starts short, because most waits are short.
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
+/// Each request of `wait spared` is a line in the audit log.
+const SPARED_POLL: Duration = Duration::from_secs(2);
 /// Timeout for one request of `wait`, so that a request to a hung node is retried.
 const POLL_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for `wait safe`, for which the node tries the network.
 const SAFETY_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Most waits are shorter, and say nothing.
+const REASON_SHOWN_AFTER: Duration = Duration::from_secs(10);
 
 const WAIT_HELP: &str = "\
 Also waits for a node that is not reachable yet. On timeout, prints the last reason for waiting and
-exits with code 1.
+exits with code 1. For 'archived', name the same nodes as for the backup service.
 
 Example:
   ringwork start & ringwork wait ready --timeout 10s && ringwork status";
@@ -99,6 +107,9 @@ pub(crate) struct WaitCommand {
     /// How long to wait.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     timeout: Duration,
+    /// With 'spared', for the hook of a pod: the node stops in any case. If all nodes that run say so, none waits.
+    #[arg(long)]
+    deleted: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -111,6 +122,10 @@ enum Goal {
     Settled,
     /// All members are up and have caught up, so any one of them may stop.
     Safe,
+    /// The cluster can do without this node, so stop it now. No other node is spared meanwhile.
+    Spared,
+    /// The cluster's archive advances.
+    Archived,
 }
 
 impl Goal {
@@ -119,6 +134,8 @@ impl Goal {
             Self::Ready => "ready",
             Self::Settled => "settled",
             Self::Safe => "safe",
+            Self::Spared => "spared",
+            Self::Archived => "archived",
         }
     }
 }
@@ -216,16 +233,29 @@ pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<()
         WaitFor::Ready => Goal::Ready,
         WaitFor::Settled => Goal::Settled,
     };
-    wait_for(WaitCommand { until, timeout: arguments.timeout, node: arguments.node }, output).await
+    wait_for(WaitCommand { until, timeout: arguments.timeout, deleted: false, node: arguments.node }, output)
+        .await
 }
 
 /// Runs `ringwork wait`.
 pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> Result<(), CliError> {
     let what = arguments.until;
-    let answer_timeout = if matches!(what, Goal::Safe) { SAFETY_ANSWER_TIMEOUT } else { POLL_ANSWER_TIMEOUT };
-    let client = arguments.node.client()?.with_answer_timeout(answer_timeout);
+    if arguments.deleted && !matches!(what, Goal::Spared) {
+        return Err(CliError::Usage("--deleted is only for 'wait spared'".to_owned()));
+    }
+
+    let answer_timeout =
+        if matches!(what, Goal::Safe | Goal::Spared) { SAFETY_ANSWER_TIMEOUT } else { POLL_ANSWER_TIMEOUT };
+    let urls = match what {
+        Goal::Archived => Vec::from_iter(arguments.node.node.split(',').map(str::trim)),
+        _ => vec![arguments.node.node.as_str()],
+    };
+    let client_of = |url| NodeClient::new(url).map(|client| client.with_answer_timeout(answer_timeout));
+    let clients = urls.into_iter().map(client_of).collect::<Result<Vec<_>, _>>()?;
+    let client = &clients[0];
+
     let mut obstacle = String::from("it has not answered yet");
-    let polling = poll(&client, what, &mut obstacle);
+    let polling = poll(&clients, &arguments, &mut obstacle);
     match tokio::time::timeout(arguments.timeout, polling).await {
         Ok(Reached { down, warning }) if arguments.node.json => {
             let mut answer = json!({ "node": client.url(), what.name(): true });
@@ -262,19 +292,36 @@ struct Reached {
     warning: Option<String>,
 }
 
-async fn poll(client: &NodeClient, what: Goal, obstacle: &mut String) -> Reached {
+/// Asks the nodes in turn.
+async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut String) -> Reached {
+    let what = arguments.until;
     let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
+    let mut progress = Progress::new();
+    let clock = Clock::system();
+    let (mut sparing, mut archiving) = (Sparing::new(arguments.deleted), Archiving::default());
+    let with_warning = |warning| Reached { down: Vec::new(), warning };
+
+    let mut turn = 0;
     loop {
+        let client = &clients[turn];
+        turn = (turn + 1) % clients.len();
         let checked = match what {
             Goal::Ready => check_ready(client).await.map(|()| Reached::default()),
             Goal::Settled => check_settled(client).await.map(|down| Reached { down, warning: None }),
-            Goal::Safe => check_safe(client).await.map(|warning| Reached { down: Vec::new(), warning }),
+            Goal::Safe => check_safe(client).await.map(with_warning),
+            Goal::Spared => sparing.check(client, &clock).await.map(with_warning),
+            Goal::Archived => archiving.check(client).await.map(with_warning),
         };
         match checked {
             Ok(reached) => return reached,
             Err(found) => *obstacle = found,
         }
-        tokio::time::sleep(backoff.next_pause()).await;
+
+        if !arguments.node.json && progress.elapsed() >= REASON_SHOWN_AFTER {
+            progress.show(|| format!("{} is not {} yet: {obstacle}", client.url(), what.name()));
+        }
+        let pause = if matches!(what, Goal::Spared) { SPARED_POLL } else { backoff.next_pause() };
+        tokio::time::sleep(pause / clients.len() as u32).await;
     }
 }
 

@@ -38,7 +38,8 @@ pub async fn run(node: Weak<NodeCore>, ring_manager: Postbox<RingManager>) {
     while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
         let Some(automation) = node.automation() else { return };
         if !node.is_outside() {
-            automation.note_wait(act(&node, automation, &ring_manager).await.err());
+            let wait = act(&node, automation, &ring_manager).await.err();
+            automation.note_wait(wait.or_else(|| automation.excluded_joiner(node.clock.moment())));
         }
 
         // No message tells the ring manager that the delay of the exit is over.
@@ -59,10 +60,15 @@ pub(crate) fn delays_exit(node: &NodeCore, status: Option<Status>) -> bool {
     let mut since = locked(&automation.leaving_since);
     let now = node.clock.moment();
     match status {
-        Some(Status::Leaving | Status::Exiting) => now < *since.get_or_insert(now) + LEAVING_FOR_MIN,
+        Some(Status::Leaving | Status::Exiting) => {
+            node.modules.draining.close_connections(true);
+            now < *since.get_or_insert(now) + LEAVING_FOR_MIN
+        }
         Some(Status::Valid) => {
             // Its leave may have been called off.
-            *since = None;
+            if since.take().is_some() {
+                node.modules.draining.close_connections(false);
+            }
             false
         }
         _ => false,

@@ -393,10 +393,13 @@ pub async fn serve(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, body
             let detail = "the seed waits to be taken into a cluster itself; name a member of one";
             Err(AdministrationRefusal::new("seed-unreachable", detail))
         }
-        Ok(joiner) if is_excluded(&node, &joiner) => Err(AdministrationRefusal::new(
-            "excluded",
-            format!("{} is in cluster.excluded; see '{PROGRAM} cluster keep --help'", joiner.name),
-        )),
+        Ok(joiner) if is_excluded(&node, &joiner) => {
+            node.automation()
+                .inspect(|automation| automation.note_refused(&joiner.name, node.clock.moment()));
+            let detail =
+                format!("{} is in cluster.excluded; see '{PROGRAM} cluster keep --help'", joiner.name);
+            Err(AdministrationRefusal::new("excluded", detail))
+        }
         Ok(joiner) => {
             let me = node.id;
             let name = joiner.name.clone();

@@ -3,11 +3,14 @@
 use crate::context::losses;
 use crate::context::node_core::NodeCore;
 use crate::context::run_time_settings::RunTimeSetting;
+use ringwork_core::cluster::membership::Status;
 use ringwork_core::cluster::metadata::Family;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::internal::advice::PROGRAM;
 use ringwork_core::internal::automation::{Observation, Policy, Presence, Step};
 use ringwork_core::limits::NODE_NAME_BYTES_MAX;
+use ringwork_core::routing::preflist::RingView;
 use ringwork_platform::locks::locked;
 use ringwork_platform::telemetry::Counter;
 use ringwork_platform::time::Moment;
@@ -71,6 +74,8 @@ pub struct Automation {
     presence: Mutex<Presence>,
     /// The nodes that have asked to join while this one was in no cluster, and when they last did.
     candidates: Mutex<BTreeMap<NodeId, Moment>>,
+    /// The last node that was refused because of [`EXCLUDED`], and when.
+    refused: Mutex<Option<(String, Moment)>>,
     is_formed: AtomicBool,
     /// When this run of the node has seen that it leaves by plan. Its final state no longer shows that.
     pub(crate) leaving_since: Mutex<Option<Moment>>,
@@ -95,6 +100,7 @@ impl Automation {
                 excluded: Mutex::default(),
                 presence: Mutex::default(),
                 candidates: Mutex::default(),
+                refused: Mutex::default(),
                 is_formed: AtomicBool::new(false),
                 leaving_since: Mutex::default(),
                 unfit: Mutex::default(),
@@ -146,6 +152,32 @@ impl Automation {
 
     pub(crate) fn is_excluded(&self, name: &str) -> bool {
         locked(&self.excluded).contains(name)
+    }
+
+    pub(crate) fn note_refused(&self, name: &str, now: Moment) {
+        let mut refused = locked(&self.refused);
+        // Two such nodes must not take turns in the log.
+        if refused.as_ref().is_none_or(|(known, at)| known == name || now >= *at + CANDIDATE_COUNTS_FOR) {
+            *refused = Some((name.to_owned(), now));
+        }
+    }
+
+    /// Says so if a node that has left runs again, and waits in vain.
+    pub(crate) fn excluded_joiner(&self, now: Moment) -> Option<String> {
+        let (name, at) = locked(&self.refused).clone()?;
+        (now < at + CANDIDATE_COUNTS_FOR && self.is_excluded(&name)).then(|| {
+            format!(
+                "{name} asks to join, but is in {EXCLUDED}. Stop it, or name it with all members in '{PROGRAM} \
+                 cluster keep'"
+            )
+        })
+    }
+
+    /// A node that has asked to join, and that the automation is going to admit.
+    pub(crate) fn awaited_joiner(&self, view: &RingView) -> Option<NodeId> {
+        let mut joiners = view.state().members().filter(|(_, member)| member.status() == Status::Joining);
+        let (joiner, _) = joiners.find(|(joiner, _)| view.availability(*joiner) == Availability::Up)?;
+        (!locked(&self.status).is_paused).then_some(joiner)
     }
 
     pub(crate) fn policy(&self, node: &NodeCore) -> Policy {

@@ -2,6 +2,7 @@
 //! the answer is of this moment, and shows that the member is alive.
 
 use crate::context::cluster_record::{Program, Retention};
+use crate::context::draining::Intent;
 use crate::context::losses::missing_here;
 use crate::context::node_core::NodeCore;
 use crate::context::stability;
@@ -59,6 +60,9 @@ pub(crate) struct Condition {
     pub(crate) has_caught_up: bool,
     /// See [`troubles::has_got_writes`].
     pub(crate) has_got_writes: bool,
+    /// Whether somebody is about to stop it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stop_intent: Option<Intent>,
     /// `None` without `cluster.automatic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) automation: Option<Observation>,
@@ -94,6 +98,7 @@ impl Condition {
             lacks_nothing_needed: troubles::unintended_lack(node).is_none(),
             has_caught_up: troubles::has_caught_up(node),
             has_got_writes: troubles::has_got_writes(node),
+            stop_intent: node.modules.draining.intent(node.clock.moment()),
             automation: node.automation().map(|automation| automation.observe(node)),
             disk: with_disk.then(|| node.disk_report()).flatten(),
         }

@@ -87,7 +87,7 @@ impl Effect {
     }
 
     /// Whether a node that has started is not back in service yet. The failure of another node must not count here.
-    fn delays_return(self) -> bool {
+    pub(crate) fn delays_return(self) -> bool {
         matches!(self, Self::NotServing | Self::Failing | Self::CatchingUp)
     }
 }

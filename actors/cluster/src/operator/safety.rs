@@ -133,6 +133,7 @@ fn with_progress<T>(node: &NodeCore, view: &RingView, judge: impl FnOnce(&Progre
         record: &node.record().current(),
         has_members_behind: behind.iter().any(|member| view.availability(*member) != Availability::Down),
         is_whole: has_data && is_in_cluster && super::setting_administration::are_features_known(node),
+        awaited_joiner: node.automation().and_then(|automation| automation.awaited_joiner(view)),
         is_raising_copies: is_raise_due || node.record().copies().step != Step::Done,
     })
 }
@@ -179,6 +180,11 @@ async fn survey(node: &NodeCore) -> Conditions {
 pub async fn obstacle_since_start(node: &NodeCore) -> Option<String> {
     if let Some(why) = sign_of_empty_volume(node) {
         return Some(why);
+    }
+
+    // Until then its program has not been accepted, and the next step of an operator would not find it a member.
+    if node.automation().is_some() && node.ring.load().state().status(node.id) == Some(Status::Joining) {
+        return Some("it waits to be admitted".to_owned());
     }
 
     let is_in_service = troubles::has_caught_up(node) || cannot_be_helped(node).await;

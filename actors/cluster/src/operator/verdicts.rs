@@ -486,6 +486,8 @@ pub(super) struct Progress<'a> {
     /// This node has its data, is in a cluster, and knows the features of all members.
     pub(super) is_whole: bool,
     pub(super) is_raising_copies: bool,
+    /// A node whose admission needs no operator.
+    pub(super) awaited_joiner: Option<NodeId>,
 }
 
 impl Progress<'_> {
@@ -515,6 +517,13 @@ impl Progress<'_> {
 
         if self.is_raising_copies {
             return Some("the number of copies is being raised, which needs all members".to_owned());
+        }
+
+        if let Some(joiner) = self.awaited_joiner {
+            return Some(format!(
+                "{} waits to be admitted; '{PROGRAM} doctor' says why",
+                self.state.name_of(joiner)
+            ));
         }
 
         // The member that they are for only reports that it is behind.

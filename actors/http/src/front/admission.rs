@@ -246,7 +246,10 @@ pub async fn admit(
         head.no_chunking(true);
         head.set_connection_type(ConnectionType::Close);
     }
-    if exchange.as_ref().is_some_and(|exchange| shows_old_certificate(&state, exchange)) {
+    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    if state.core.modules.draining.closes_connections() && !is_upgrade
+        || exchange.as_ref().is_some_and(|exchange| shows_old_certificate(&state, exchange))
+    {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
 
@@ -311,6 +314,7 @@ impl<'a> PlainAdmission<'a> {
         metadata.is_confirmed()
             && !metadata.restore().is_closed()
             && !trace::is_on()
+            && !state.core.modules.draining.closes_connections()
             && !shows_old_certificate(state, exchange)
     }
 

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::futures::OwnedNotified;
 use tokio::time::Sleep;
 
 /// The maximum bytes of pipelined requests to buffer while one is in flight.
@@ -62,6 +63,8 @@ pub(crate) struct Connection<Io> {
     pipelines: Option<Rc<Pipelines>>,
     /// Set once the node has closed its side: the end of the wait for the client to do the same.
     closing: Option<Pin<Box<Sleep>>>,
+    /// Wakes an idle connection when the node stops.
+    dismissal: Option<Pin<Box<OwnedNotified>>>,
 }
 
 /// State shared between the connection and its current request.
@@ -188,6 +191,7 @@ impl<Io> Connection<Io> {
             has_read: false,
             pipelines: None,
             closing: None,
+            dismissal: None,
         }
     }
 
@@ -241,6 +245,22 @@ impl<Io> Connection<Io> {
         if self.buffered.is_empty() {
             self.buffered = BytesMut::new();
         }
+    }
+
+    /// Whether a connection that waits for its next request should end, because that would be refused.
+    fn is_dismissed(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(pipelines) = &self.pipelines else { return false };
+        let draining = &pipelines.state.core.modules.draining;
+
+        // One task serves the connection, so the first poll is enough to wake it. Further ones would take a lock.
+        let is_due = self.dismissal.is_none() || draining.closes_connections();
+        is_due
+            && self
+                .dismissal
+                .get_or_insert_with(|| Box::pin(draining.dismissal()))
+                .as_mut()
+                .poll(context)
+                .is_ready()
     }
 
     /// If bytes are held back, arranges to wake this task when the response is written.
@@ -303,6 +323,11 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {
+                    let is_idle = this.buffered.is_empty() && this.requests.is_before_request();
+                    if is_idle && this.exchange.open.get() == 0 && this.is_dismissed(context) {
+                        this.note_read(&[]);
+                        return Poll::Ready(Ok(()));
+                    }
                     this.wait(context);
                     return Poll::Pending;
                 }

@@ -37,6 +37,9 @@ fn monitoring(api: &mut Api) {
     let safe = api.route("GET /health/safe", "Whether it serves, and has caught up since its start").public();
     safe.answers::<health::Readiness>(200).answers::<health::Readiness>(503);
     api.route("GET /admin/safety", "Whether any one node may stop, and what is lost").answers::<Safety>(200);
+    api.route("POST /admin/safety/spare", "Whether this node may stop now")
+        .takes::<safety::SpareOrder>()
+        .answers::<safety::Spared>(200);
     api.route("GET /admin/findings", "Asks all members what is wrong, and tries the network between them")
         .answers::<safety::Examination>(200);
     api.route("POST /admin/accept-loss", "Serves keys again whose data is lost")

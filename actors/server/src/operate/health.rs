@@ -112,7 +112,7 @@ fn why_not_ready(state: &AppState) -> Option<&'static str> {
 }
 
 /// What the readiness probe says, for the status, the reports and the metrics.
-pub(super) fn is_ready(state: &AppState) -> bool {
+pub(crate) fn is_ready(state: &AppState) -> bool {
     why_not_ready(state).is_none()
 }
 

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 const DAY_SECONDS: u64 = 86_400;
 
 declare!(SettingsOfModule::of::<AutomationSettings>());
+declare!(SettingsOfModule::of::<DrainSettings>());
 declare!(SettingsOfModule::of::<RestoreSettings>());
 declare!(SettingsOfModule::of::<SecretSettings>());
 
@@ -28,6 +29,15 @@ section! {
         /// restart or a repair. `forever` leaves the removal to an operator.
         remove_after: RetentionAge = RetentionAge::Forever,
             Kind::Age { min: Span::from_secs(10), max: Span::from_secs(365 * DAY_SECONDS) };
+    }
+}
+
+section! {
+    /// A planned stop behind a load balancer.
+    DrainSettings at "http" {
+        /// How long a node goes on serving after SIGTERM. Meanwhile `/health/ready` fails, and each answer
+        /// closes its connection. Set it above the time in which your load balancer notices that.
+        drain_delay: Span = Span::from_secs(0), Kind::Span { min: Span::from_secs(0), max: Span::from_secs(600) };
     }
 }
 

@@ -64,8 +64,8 @@ impl Findings {
         }
     }
 
-    /// `lacks_archive` is true if some modules have none.
-    pub(super) fn check_production(&mut self, overview: &Overview, lacks_archive: bool) {
+    /// `archive_lags_seconds` has an entry for each kind of modules, which is empty if they have no archive.
+    pub(super) fn check_production(&mut self, overview: &Overview, archive_lags_seconds: &[Option<u64>]) {
         let mut add = |is_problem, found: Option<String>, advice| {
             if let Some(found) = found {
                 self.add("production", is_problem, found, advice);
@@ -86,8 +86,7 @@ impl Findings {
         let found = is_old.then(|| "no backup has finished in the last 36 hours".to_owned());
         add(true, found, "check the backup service; see docs/backup.md");
 
-        let found = lacks_archive.then(|| "the cluster has no archive".to_owned());
-        add(true, found, "check the backup service; see docs/archive.md");
+        add(true, fault_of_archive(archive_lags_seconds), "check the backup service; see docs/archive.md");
 
         let unwatched =
             lacking(overview, |report| report.last_scrape_age_ms.is_some_and(|it| it < SCRAPE_AGE_MS_MAX));
@@ -110,6 +109,15 @@ impl Findings {
         let found = unlimited.map(|names| format!("there is no memory limit at {names}"));
         add(false, found, "set node.memory_bytes_max, or limit the container");
     }
+}
+
+fn fault_of_archive(lags_seconds: &[Option<u64>]) -> Option<String> {
+    if lags_seconds.contains(&None) {
+        return Some("the cluster has no archive".to_owned());
+    }
+    let seconds =
+        lags_seconds.iter().flatten().max().filter(|seconds| **seconds > ARCHIVE_LAG_SECONDS_MAX)?;
+    Some(format!("the writes of the last {seconds} s are in no archive"))
 }
 
 /// The names of the members that lack something, if there are any.
@@ -135,6 +143,16 @@ mod tests {
 
         assert!(found(None).is_empty() && found(Some(60)).is_empty());
         assert_eq!(found(Some(61)), ["warning: it is 61 s behind"]);
+    }
+
+    #[test]
+    fn production_needs_an_archive_that_keeps_up() {
+        assert_eq!(fault_of_archive(&[Some(1), Some(60)]), None);
+        assert_eq!(fault_of_archive(&[Some(1), None]).unwrap(), "the cluster has no archive");
+        assert_eq!(
+            fault_of_archive(&[Some(61), Some(1)]).unwrap(),
+            "the writes of the last 61 s are in no archive"
+        );
     }
 
     #[test]

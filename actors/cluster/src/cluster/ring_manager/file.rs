@@ -59,7 +59,7 @@ pub fn load_or_create(
     let cluster = cluster().map_err(StartError::Randomness)?;
     let state = ClusterState::born(cluster, size, node, member);
     keep(file, &state)?;
-    tracing::info!(%cluster, partitions = size.count(), "created a new cluster");
+    tracing::info!(%cluster, partitions = size.count(), "this node has an empty data directory");
     Ok(state)
 }
 

@@ -19,7 +19,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
@@ -150,15 +150,28 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     }
 
     /// Reads through the stack, so that a connection takes only as much memory as it has sent.
-    async fn fill(&mut self) -> io::Result<()> {
-        poll_fn(|context| {
-            let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
-            let mut read = ReadBuf::uninit(&mut space);
-            ready!(Pin::new(&mut self.io).poll_read(context, &mut read))?;
+    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
+        let mut read = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(&mut self.io).poll_read(context, &mut read))?;
 
-            self.note_read(read.filled());
-            self.buffered.extend_from_slice(read.filled());
-            Poll::Ready(Ok(()))
+        self.note_read(read.filled());
+        self.buffered.extend_from_slice(read.filled());
+        Poll::Ready(Ok(()))
+    }
+
+    async fn fill(&mut self) -> io::Result<()> {
+        poll_fn(|context| self.poll_fill(context)).await
+    }
+
+    /// The same between two requests, where a node that stops may end the connection.
+    async fn fill_if_wanted(&mut self) -> io::Result<()> {
+        poll_fn(|context| match self.poll_fill(context) {
+            Poll::Pending if self.buffered.is_empty() && self.is_dismissed(context) => {
+                self.note_read(&[]);
+                Poll::Ready(Ok(()))
+            }
+            filled => filled,
         })
         .await
     }
@@ -186,7 +199,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 if self.ended || !self.buffered.is_empty() && is_enough(&self.buffered) {
                     return Ok(true);
                 }
-                self.fill().await?;
+                self.fill_if_wanted().await?;
             }
         };
         if time.is_zero() { input.await } else { alarm.within(time, input).await.unwrap_or(Ok(false)) }
@@ -214,7 +227,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             }
             ready!(Pin::new(&mut *self).poll_flush(context))?;
             while !self.ended && self.buffered.len() < HELD_BYTES_MAX {
-                ready!(pin!(self.fill()).poll(context))?;
+                ready!(self.poll_fill(context))?;
             }
             Poll::Pending
         })

@@ -21,6 +21,7 @@ use ringwork_replication::archive::{self, StepOrder, StepOutcome};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The route that says how the cluster is protected.
 pub const STATUS: &str = "/admin/archive";
@@ -45,6 +46,8 @@ pub struct ArchiveStatus {
     pub has_merging_modules: bool,
     /// The age of the last time to which they can be restored. Null without an archive.
     pub lag_seconds: Option<u64>,
+    /// The last time in the archive, in milliseconds since 1970, as its service has told this node. It asks only one.
+    pub archived_until_ms: Option<u64>,
     /// Whether clients are refused, because a restore is awaited or under way.
     pub is_restoring: bool,
     /// The last restore of the whole cluster.
@@ -55,9 +58,11 @@ impl ArchiveStatus {
     pub(super) fn of(state: &AppState) -> Result<Self, Problem> {
         let links: &Arc<Replication> = state.module()?;
         let metadata = &state.core.metadata;
+        let until_ms = state.module::<ArchivedUntil>().ok().map(|until| until.0.load(Ordering::Relaxed));
         Ok(Self {
             has_merging_modules: archive::has_modules(links),
             lag_seconds: archive::lag(links).map(|lag| lag.as_secs()),
+            archived_until_ms: until_ms.filter(|ms| *ms > 0),
             is_restoring: metadata.restore().is_closed(),
             restore: Restore::of(&metadata.current()).map_err(Problem::unknown)?,
         })
@@ -68,6 +73,10 @@ impl ArchiveStatus {
         self.restore.as_ref().map(|restore| restore.begun_ms)
     }
 }
+
+/// See [`ArchiveStatus::archived_until_ms`].
+#[derive(Default)]
+pub(crate) struct ArchivedUntil(AtomicU64);
 
 /// What comes before the items of a step.
 #[derive(Serialize, Deserialize)]
@@ -170,6 +179,9 @@ async fn step(
         false => Some(archive::step(links, &order).await.map_err(Problem::administration)?),
     }
     .unzip();
+    if let Ok(until) = state.module::<ArchivedUntil>() {
+        until.0.store(order.until_ms, Ordering::Relaxed);
+    }
 
     let took_ms = node.clock.moment().saturating_sub(begun).as_micros().div_ceil(1000) as u64;
     let snapshot_module = backup::services(node).into_iter().find(|name| name.starts_with(SNAPSHOT_MARK));

@@ -1,0 +1,81 @@
+//! The conditions of `ringwork wait` that the steps of a deploy need.
+
+use ringwork_platform::time::{Clock, Moment};
+use ringwork_server::command::client::{CliError, NodeClient, NodeUrl, explanation, understood};
+use ringwork_server::operate::backup::archive::{ArchiveStatus, SERVICE_STATUS};
+use ringwork_server::operate::safety::{SPARE_PATH, Spared};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+/// A node that has not answered for so long is of no use to its cluster, and may stop.
+const SILENT_FOR: Duration = Duration::from_secs(10);
+/// A request that fails so late has timed out.
+const HUNG_AFTER: Duration = Duration::from_secs(3);
+
+/// The state of `wait spared`.
+pub(super) struct Sparing {
+    is_deleted: bool,
+    silent_since: Option<Moment>,
+}
+
+impl Sparing {
+    pub(super) fn new(is_deleted: bool) -> Self {
+        Self { is_deleted, silent_since: None }
+    }
+
+    /// Returns a warning if the node itself could not tell.
+    pub(super) async fn check(
+        &mut self,
+        client: &NodeClient,
+        clock: &Clock,
+    ) -> Result<Option<String>, String> {
+        let asked_at = clock.moment();
+        let answer = client.post(SPARE_PATH, Some(&json!({ "is_deleted": self.is_deleted }))).await;
+        if let Err(CliError::Failed(why)) = &answer
+            && is_dead(client, clock.moment().saturating_sub(asked_at)).await
+        {
+            let has_waited = clock.moment() >= *self.silent_since.get_or_insert(asked_at) + SILENT_FOR;
+            return if has_waited { Ok(Some(why.clone())) } else { Err(why.clone()) };
+        }
+        self.silent_since = None;
+
+        match answer {
+            Err(CliError::Refused { status: 404 | 405, .. }) => super::check_safe(client).await,
+            answer => {
+                let spared = answer.and_then(|answer| understood::<Spared>(&answer, client.url()));
+                let obstacle = spared.map_err(|error| error.to_string())?.obstacle;
+                obstacle.map_or(Ok(None), |why| Err(explanation(&why)))
+            }
+        }
+    }
+}
+
+/// After a request has failed. Neither a wrong certificate nor a broken network must pass for a dead node.
+async fn is_dead(client: &NodeClient, waited: Duration) -> bool {
+    let Some(url) = NodeUrl::parse(client.url()).ok().filter(NodeUrl::is_loopback) else { return false };
+    waited >= HUNG_AFTER || TcpStream::connect((url.host.as_str(), url.port)).await.is_err()
+}
+
+/// The state of `wait archived`: the last time in the archive, as each node has first reported it.
+#[derive(Default)]
+pub(super) struct Archiving(BTreeMap<String, u64>);
+
+impl Archiving {
+    /// Returns a warning if there is nothing to archive yet.
+    pub(super) async fn check(&mut self, client: &NodeClient) -> Result<Option<String>, String> {
+        let answer = client.get(SERVICE_STATUS).await;
+        let status = answer.and_then(|answer| understood::<ArchiveStatus>(&answer, client.url()));
+        let status = status.map_err(|error| error.to_string())?;
+        if status.is_restoring {
+            return Ok(Some("the cluster waits for its restore, and is archived after that".to_owned()));
+        }
+
+        let advice = "see whether its backup service runs, and what that says";
+        let until_ms =
+            status.archived_until_ms.ok_or_else(|| format!("no archive asks this node; {advice}"))?;
+        let first_ms = *self.0.entry(client.url().to_owned()).or_insert(until_ms);
+        if until_ms > first_ms { Ok(None) } else { Err(format!("its archive does not advance; {advice}")) }
+    }
+}

@@ -1,0 +1,111 @@
+//! Decides whether the cluster can spare this node, which is about to stop. Unlike [`super::safety`], which speaks for
+//! any node, it lets a broken node go, and keeps two nodes from going at once.
+
+use crate::context::condition::{self, Condition};
+use crate::context::draining::Intent;
+use crate::context::node_core::NodeCore;
+use crate::context::stability::admitted;
+use crate::context::troubles::{self, Effect};
+use ringwork_core::gossip::detector::Availability;
+use std::sync::Arc;
+
+/// What is known of another admitted member.
+enum Other {
+    /// It is down, or does not answer.
+    Absent,
+    /// Its release cannot be asked, and gossip says that it is up.
+    Up,
+    Answered(Box<Condition>),
+}
+
+/// Why this node should not stop yet. If there is no reason, other nodes have to wait for the next seconds.
+/// `is_deleted` says that it will stop in any case, like a pod that waits in its hook.
+pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
+    let draining = &node.modules.draining;
+    let view = node.ring.load_full();
+    let members = Vec::from_iter(admitted(view.state()));
+
+    let is_broken =
+        troubles::of(node).iter().any(|it| matches!(it.effect, Effect::NotServing | Effect::Failing));
+    if is_broken || !members.contains(&node.id) {
+        return None;
+    }
+
+    // It claims its turn before it asks. So of two nodes that ask together, at least one sees the other's claim.
+    draining.note_intent(Some(Intent::Goes), node.clock.moment());
+    let mut conditions = condition::survey(node).await;
+
+    let others = Vec::from_iter(members.into_iter().filter(|member| *member != node.id).map(|member| {
+        let is_up = view.availability(member) == Availability::Up;
+        let other = match conditions.remove(&member) {
+            Some(condition) => Other::Answered(condition.into()),
+            None if is_up && condition::is_of_earlier_release(node, member) => Other::Up,
+            None => Other::Absent,
+        };
+        (view.name(member), other)
+    }));
+
+    let obstacle = judge(&others, is_deleted);
+    let intent = if obstacle.is_some() { is_deleted.then_some(Intent::Waits) } else { Some(Intent::Goes) };
+    draining.note_intent(intent, node.clock.moment());
+    obstacle
+}
+
+fn judge(others: &[(Arc<str>, Other)], is_deleted: bool) -> Option<String> {
+    // Such as when a release is uninstalled. The nodes must not wait for each other then.
+    let mut running = others.iter().filter(|(_, other)| !matches!(other, Other::Absent)).peekable();
+    let is_shut_down = is_deleted
+        && running.peek().is_some()
+        && running.all(|(_, other)| matches!(other, Other::Answered(it) if it.stop_intent.is_some()));
+
+    let obstacle_of = |(name, other): &(Arc<str>, Other)| match other {
+        Other::Absent => Some(format!("{name} is down, or does not answer")),
+        Other::Up => None,
+        Other::Answered(condition) if condition.stop_intent == Some(Intent::Goes) => {
+            Some(format!("{name} is about to stop"))
+        }
+        Other::Answered(condition) => {
+            let of_release = condition.obstacles.first().filter(|_| condition.troubles.is_none());
+            let trouble = condition.troubles.iter().flatten().find(|it| it.effect.delays_return());
+            trouble.map(|it| &it.text).or(of_release).map(|why| format!("at {name}, {why}"))
+        }
+    };
+    others.iter().find_map(obstacle_of).filter(|_| !is_shut_down)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::troubles::{Part, Trouble};
+
+    fn answered(stop_intent: Option<Intent>, effect: Option<Effect>) -> Other {
+        let trouble = effect.map(|effect| Trouble { part: Part::Node, effect, text: "a trouble".to_owned() });
+        Other::Answered(
+            Condition { stop_intent, troubles: Some(Vec::from_iter(trouble)), ..Condition::default() }.into(),
+        )
+    }
+
+    #[test]
+    fn a_node_waits_for_all_others_unless_they_all_stop() {
+        let well = || answered(None, None);
+        let waits = || answered(Some(Intent::Waits), None);
+        let goes = || answered(Some(Intent::Goes), None);
+
+        for (others, expected) in [
+            (vec![], None),
+            (vec![well(), Other::Up], None),
+            (vec![well(), waits()], None),
+            (vec![well(), answered(None, Some(Effect::WithoutSpare))], None),
+            (vec![well(), goes()], Some("n1 is about to stop")),
+            (vec![well(), answered(None, Some(Effect::CatchingUp))], Some("at n1, a trouble")),
+            (vec![Other::Absent, well()], Some("n0 is down, or does not answer")),
+            (vec![Other::Absent, Other::Absent], Some("n0 is down, or does not answer")),
+            (vec![goes(), waits()], None),
+            (vec![Other::Absent, waits()], None),
+        ] {
+            let named = others.into_iter().enumerate().map(|(number, it)| (format!("n{number}").into(), it));
+            assert_eq!(judge(&Vec::from_iter(named), true).as_deref(), expected);
+        }
+        assert!(judge(&[("n0".into(), Other::Absent), ("n1".into(), waits())], false).is_some());
+    }
+}
