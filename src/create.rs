@@ -59,6 +59,7 @@ const PROJECT_MAIN: &str = concat!(
     r#"let modules = Modules::default().program(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));"#,
     "\n    ringwork::program::run(modules"
 );
+const README: &str = include_str!("create/README.md");
 /// The end of each project's Cargo.toml.
 const PROFILES: &str = include_str!("create/profiles.toml");
 /// Makes a project a workspace of its own. The copy of ringwork is one, too.
@@ -159,6 +160,7 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         (directory.join("Cargo.toml"), manifest_with(&name, "")),
         (directory.join("src/main.rs"), code),
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
+        (directory.join("README.md"), README.replace("@NAME@", &name)),
         (script.clone(), script_text(entity)),
     ];
     let optional = tests.into_iter().chain(versions.map(|versions| ("Cargo.lock", versions)));

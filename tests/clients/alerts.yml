@@ -13,6 +13,16 @@ tests:
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkClusterDown", job="ill"}', value: 1}]
 
+  # The pods are gone, and with them the targets.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="ill"}', values: 1x5 stale}
+      - {series: 'ringwork_ready{job="ill"}', values: 1x5 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingworkClusterDown", job="ill"}', value: 1}]
+
   - interval: 1m
     input_series:
       - {series: 'ringwork_automation_waiting{job="well"}', values: 1x100 0x500}

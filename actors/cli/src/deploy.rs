@@ -50,8 +50,12 @@ pub(crate) struct DeployArguments {
 
 #[derive(clap::Subcommand)]
 enum Orchestrator {
-    /// Three containers on one machine.
-    Compose,
+    /// Containers on one machine, and a script that replaces them one by one.
+    Compose {
+        /// The number of nodes.
+        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=50))]
+        nodes: u16,
+    },
     /// A Helm chart.
     Kubernetes {
         /// The image that the pods run, as you push it to your registry.
@@ -132,8 +136,12 @@ pub(crate) fn run(
     let credentials = format!("{out}/{}", bucket::CREDENTIALS_FILE);
 
     let (files, next) = match arguments.orchestrator {
-        Orchestrator::Compose => {
-            (program.compose(&out), vec![format!("docker compose -f {out}/compose.yaml up --build --wait")])
+        Orchestrator::Compose { nodes } => {
+            let next = match Path::new(&out).join("compose.yaml").exists() {
+                true => format!("{out}/release.sh"),
+                false => format!("docker compose -f {out}/compose.yaml up --build --wait"),
+            };
+            (program.compose(&out, nodes), vec![next])
         }
         Orchestrator::Kubernetes { image } => {
             let mut next = vec![
@@ -143,7 +151,7 @@ pub(crate) fn run(
             if arguments.backup.is_some() {
                 next.push(format!("kubectl create secret generic {name}-s3 --from-env-file={credentials}"));
             }
-            next.push(format!("helm install {name} {out}/chart"));
+            next.push(format!("helm install {name} {out}/chart --wait --timeout 1h"));
             (program.kubernetes(&out, &image), next)
         }
         Orchestrator::Systemd { hosts, operations } => {

@@ -18,7 +18,7 @@ const NAME_CHARACTERS_MAX: usize = 32;
 /// The modules that the templates ask for, by the names of their commands.
 const OPTIONAL_MODULES: [&str; 2] = ["entities", "kv"];
 
-const CHART: [(&str, &str); 10] = [
+const CHART: [(&str, &str); 11] = [
     ("Chart.yaml", template!("chart/Chart.yaml")),
     ("values.yaml", template!("chart/values.yaml")),
     ("values.schema.json", template!("chart/values.schema.json")),
@@ -28,6 +28,7 @@ const CHART: [(&str, &str); 10] = [
     ("templates/network.yaml", template!("chart/templates/network.yaml")),
     ("templates/resize.yaml", template!("chart/templates/resize.yaml")),
     ("templates/backup.yaml", template!("chart/templates/backup.yaml")),
+    ("templates/restore.yaml", template!("chart/templates/restore.yaml")),
     ("templates/monitoring.yaml", template!("chart/templates/monitoring.yaml")),
 ];
 
@@ -144,6 +145,7 @@ impl Program {
             ("RUST", env!("CARGO_PKG_RUST_VERSION")),
             ("PROFILE", profile),
             ("CARGO_FLAGS", flags),
+            ("ROLLOUT", template!("rollout.sh").trim_end()),
             ("HARDENING", template!("systemd/hardening").trim_end()),
         ];
         for (key, value) in common.iter().chain(values) {
@@ -161,11 +163,30 @@ impl Program {
         ]
     }
 
-    pub(super) fn compose(&self, out: &str) -> Vec<File> {
-        let scraped = [("CREDENTIALS", "/run/secrets"), ("TARGETS", r#""n1:8098", "n2:8098", "n3:8098""#)];
+    pub(super) fn compose(&self, out: &str, nodes: u16) -> Vec<File> {
+        let list =
+            |text_of: &dyn Fn(u16) -> String, between| Vec::from_iter((1..=nodes).map(text_of)).join(between);
+        let service_of = |number: u16| {
+            let [port, protobuf_port] =
+                [8098, 8087].map(|first: u16| (first + 10 * (number - 1)).to_string());
+            let own = [("NODE", &*format!("n{number}")), ("PORT", &port), ("PROTOBUF_PORT", &protobuf_port)];
+            self.render("", template!("compose-node.yaml"), out, &own).text.trim_end().to_owned()
+        };
+
+        let services = list(&service_of, "\n");
+        let volumes = list(&|number| format!("  n{number}:"), "\n");
+        let targets = list(&|number| format!("\"n{number}:8098\""), ", ");
+        let scraped = [("CREDENTIALS", "/run/secrets"), ("TARGETS", &targets)];
+
         let mut files = self.image(out);
         files.extend([
-            self.render("compose.yaml", template!("compose.yaml"), out, &[]),
+            self.render(
+                "compose.yaml",
+                template!("compose.yaml"),
+                out,
+                &[("NODES", &services), ("VOLUMES", &volumes)],
+            ),
+            self.render("release.sh", template!("release.sh"), out, &[]),
             self.render("prometheus.yml", template!("prometheus.yml"), out, &scraped),
             self.render("alerts.yml", template!("alerts.yml"), out, &[]),
         ]);
@@ -202,6 +223,7 @@ impl Program {
         let mut files = vec![
             ignored_by_git(),
             render("install.sh", template!("systemd/install.sh"), &[]),
+            render("restore.sh", template!("systemd/restore.sh"), &[]),
             render(&format!("{name}.service"), template!("systemd/node.service"), &[]),
             render(&format!("{name}-backup.service"), template!("systemd/backup.service"), &[]),
             render(&format!("{name}-prometheus.service"), template!("systemd/prometheus.service"), &[]),
@@ -232,7 +254,7 @@ mod tests {
     fn all_files(program: &Program) -> Vec<File> {
         let hosts = ["10.0.0.1", "n2.example", "fd00::3", "10.0.0.4"].map(str::to_owned).into();
         let mut files = program.systemd("deploy", &Machines { hosts, operations: "ops".to_owned() });
-        files.extend(program.compose("deploy").into_iter().chain(program.kubernetes("deploy", "shop:1")));
+        files.extend(program.compose("deploy", 5).into_iter().chain(program.kubernetes("deploy", "shop:1")));
         files
     }
 
@@ -250,7 +272,7 @@ mod tests {
             let services = files.iter().filter(|file| !file.path.ends_with("alerts.yml"));
             let archives = services.filter(|file| file.text.contains("--follow")).count();
             let in_bucket = files.iter().filter(|file| file.text.contains("s3://b/shop")).count();
-            assert_eq!((archives, in_bucket), (3, if bucket.is_some() { 3 } else { 0 }));
+            assert_eq!((archives, in_bucket), (3, if bucket.is_some() { 4 } else { 0 }));
         }
     }
 

@@ -19,6 +19,8 @@ const FILES: [&str; 4] = [AUTHORITY_FILE, AUTHORITY_KEY_FILE, MONITOR_TOKEN_FILE
 pub(super) fn create(directory: &Path, name: &str) -> Result<bool, CliError> {
     let missing = Vec::from_iter(FILES.into_iter().filter(|file| !directory.join(file).exists()));
     if missing.is_empty() {
+        // A copy from a password manager usually has mode 600. One that is mounted cannot be changed, and need not be.
+        let _ = set_modes(directory);
         return Ok(false);
     }
     if missing.len() < FILES.len() {
@@ -40,17 +42,24 @@ fn write(directory: &Path, name: &str) -> io::Result<()> {
     let Issued { certificate, key } = Authority::create(&cluster, now).map_err(io::Error::other)?;
     let token = || randomness.bytes().map(|bytes| password::token(&bytes));
 
-    // The directory keeps other users out. Its files are readable, because containers mount them as another user.
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     fs::set_permissions(directory, Permissions::from_mode(0o700))?;
 
     for (file, text) in FILES.into_iter().zip([certificate, key, token()?, token()?]) {
         let mut file = fs::File::create_new(directory.join(file))?;
-        file.set_permissions(Permissions::from_mode(0o644))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
     }
-    Ok(())
+    set_modes(directory)
+}
+
+/// The directory keeps other users out. Its files are readable, because containers mount them as another user.
+fn set_modes(directory: &Path) -> io::Result<()> {
+    fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+
+    // The target of a link is in another directory, which may be open.
+    let mut files = FILES.into_iter().map(|file| directory.join(file)).filter(|file| !file.is_symlink());
+    files.try_for_each(|file| fs::set_permissions(file, Permissions::from_mode(0o644)))
 }
 
 #[cfg(test)]
@@ -67,7 +76,11 @@ mod tests {
         let first = texts();
         assert_eq!(fs::metadata(&directory).unwrap().permissions().mode() & 0o077, 0);
         assert!(Authority::open(&first[0], &first[1]).is_ok() && first[2] != first[3]);
+
+        let key = directory.join(AUTHORITY_KEY_FILE);
+        fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
         assert!(!create(&directory, "shop").unwrap() && texts() == first);
+        assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o644);
 
         fs::remove_file(directory.join(AUTHORITY_KEY_FILE)).unwrap();
         assert!(create(&directory, "shop").unwrap_err().to_string().contains("lacks authority-key.pem"));

@@ -3,5 +3,4 @@ name: @NAME@
 description: A secured cluster of @PROGRAM@ that forms, grows and heals by itself, with backups and monitoring
 type: application
 version: 1.0.0
-# The delay before a stop needs this version.
 kubeVersion: ">=1.30.0-0"
