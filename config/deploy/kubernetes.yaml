@@ -53,9 +53,9 @@ data:
     groups:
       - name: ringwork
         rules:
-          # Dead nodes report nothing, so the job is known by its earlier samples.
+          # Dead nodes report nothing, and deleted pods are not even targets. So the job is known by its earlier samples.
           - alert: RingworkClusterDown
-            expr: max by (job) (up) == 0 and on (job) last_over_time(ringwork_ready[1w])
+            expr: max by (job) (last_over_time(ringwork_ready[1w])) unless on (job) up == 1
             for: 1m
             labels:
               severity: critical
@@ -392,7 +392,7 @@ metadata:
 spec:
   selector: {app: ringwork}
   ports:
-    - {name: http, port: 8098}
+    - {name: http, port: 8098, appProtocol: https}
     - {name: protobuf, port: 8087}
 ---
 # Source: ringwork/templates/backup.yaml
@@ -422,6 +422,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      serviceAccountName: "default"
       containers:
         - name: backup
           image: "ringwork:0.4.0"
@@ -435,6 +436,10 @@ spec:
             - {name: RINGWORK_NODE, value: "https://ringwork-0.ringwork-nodes:8098,https://ringwork-1.ringwork-nodes:8098,https://ringwork-2.ringwork-nodes:8098"}
             - {name: RINGWORK_CERTIFICATES, value: /etc/ringwork/secret}
             - {name: RINGWORK_LOGIN_FILE, value: /etc/ringwork/secret/backup-token}
+          # So `helm --wait` fails if the service does not work.
+          readinessProbe:
+            exec: {command: [ringwork, wait, archived, --timeout=8s]}
+            timeoutSeconds: 10
           resources:
             requests: {cpu: 100m, memory: 256Mi}
           securityContext:
@@ -470,7 +475,7 @@ spec:
     metadata:
       labels: {app: ringwork-prometheus}
       annotations:
-        checksum/config: "4c2535bac4353c3c9496a77751d66a63de7d3dc6baa0a2d96fd687113b09f311"
+        checksum/config: "a6f69180e1f409e7e2ba8bbd45c5e044ab79e3a3d617b25d12f02944f30651be"
     spec:
       automountServiceAccountToken: false
       # Kubernetes would set variables such as RINGWORK_PORT for the services.
@@ -492,8 +497,8 @@ spec:
             - --config.file=/etc/prometheus/prometheus.yml
             - --storage.tsdb.path=/prometheus
             - --storage.tsdb.retention.size=1GB
-          ports:
-            - {name: web, containerPort: 9090}
+            # It has no login, so other pods must not reach it.
+            - --web.listen-address=127.0.0.1:9090
           resources:
             requests: {cpu: 50m, memory: 256Mi}
           securityContext:
@@ -525,7 +530,7 @@ spec:
   serviceName: ringwork-nodes
   replicas: 3
   podManagementPolicy: Parallel
-  minReadySeconds: 30
+  minReadySeconds: 10
   selector:
     matchLabels: {app: ringwork}
   template:
@@ -544,7 +549,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 120
+      terminationGracePeriodSeconds: 86520
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -570,6 +575,7 @@ spec:
             - {name: RINGWORK__NODE__NAME, value: "$(POD)"}
             - {name: RINGWORK__NODE__DATA_DIR, value: /var/lib/ringwork/data}
             - {name: RINGWORK__HTTP__ADDRESS, value: "0.0.0.0:8098"}
+            - {name: RINGWORK__HTTP__DRAIN_DELAY, value: "10s"}
             - {name: RINGWORK__KV__PB_ADDRESS, value: "0.0.0.0:8087"}
             - {name: RINGWORK__CLUSTER__ADDRESS, value: "0.0.0.0:8099"}
             - {name: RINGWORK__CLUSTER__ADVERTISE, value: "$(POD).ringwork-nodes:8099"}
@@ -589,19 +595,24 @@ spec:
             - {name: cluster, containerPort: 8099}
           startupProbe:
             httpGet: {path: /health/live, port: http, scheme: HTTPS}
-            periodSeconds: 5
-            failureThreshold: 120
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 600
+            terminationGracePeriodSeconds: 120
           livenessProbe:
             httpGet: {path: /health/live, port: http, scheme: HTTPS}
             timeoutSeconds: 5
+            terminationGracePeriodSeconds: 120
           # A restarted pod is ready when the next one may stop, so a rolling update waits for that.
           readinessProbe:
             httpGet: {path: /health/safe, port: http, scheme: HTTPS}
             timeoutSeconds: 5
-            periodSeconds: 5
+            periodSeconds: 2
+            failureThreshold: 5
+          # Kubernetes deletes the next pod of an update even while another one is down.
           lifecycle:
             preStop:
-              sleep: {seconds: 10}
+              exec: {command: [ringwork, wait, spared, --deleted, "--timeout=86400s"]}
           resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
           securityContext:
             allowPrivilegeEscalation: false

@@ -2,9 +2,9 @@
 groups:
   - name: ringwork
     rules:
-      # Dead nodes report nothing, so the job is known by its earlier samples.
+      # Dead nodes report nothing, and deleted pods are not even targets. So the job is known by its earlier samples.
       - alert: RingworkClusterDown
-        expr: max by (job) (up) == 0 and on (job) last_over_time(ringwork_ready[1w])
+        expr: max by (job) (last_over_time(ringwork_ready[1w])) unless on (job) up == 1
         for: 1m
         labels:
           severity: critical

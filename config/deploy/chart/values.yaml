@@ -30,6 +30,7 @@ resources:
   # The node sizes its caches by this limit.
   limits: {memory: 1Gi}
 storage:
+  # To enlarge the volumes later, add --take-ownership to `helm upgrade`. The class must allow expansion.
   size: 10Gi
   # Choose a class with encrypted volumes. Empty for the default class.
   class: ""
@@ -42,6 +43,23 @@ tolerations: []
 
 # A stopping pod serves for so long, until all proxies have removed it.
 stopDelaySeconds: 10
+# Before that, a deleted pod waits for up to this time until the cluster can spare it.
+spareTimeoutSeconds: 86400
+
+ingress:
+  # The public name of the cluster. Empty for no ingress.
+  host: ""
+  # The Secret with the certificate for that name.
+  tlsSecret: ""
+  class: ""
+  # The controller has to reach the pods with HTTPS. The chart tells that to ingress-nginx, and in the Service's appProtocol.
+  annotations: {}
+
+restore:
+  # With `helm install`: serve nothing until a job has restored the archive. See docs/disaster-recovery.md.
+  enabled: false
+  # Further options of `ringwork restore`, such as --at=2027-01-05T09:30:00Z.
+  options: []
 
 backup:
   enabled: true
@@ -50,6 +68,10 @@ backup:
   target: ""
   # A Secret with the variables for S3. Empty for none.
   credentials: ""
+  # In place of those keys: a service account that may use the bucket. Name an existing one, or give the annotations for a
+  # new one, such as `eks.amazonaws.com/role-arn: ARN`.
+  serviceAccount: ""
+  serviceAccountAnnotations: {}
   env: []
   size: 50Gi
   # For a point-in-time restore.

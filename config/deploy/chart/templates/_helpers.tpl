@@ -56,3 +56,13 @@ securityContext:
       {{- end }}
     {{- end }}
 {{- end }}
+
+{{- define "backupTarget" }}
+{{- .Values.backup.target | default (ternary "/var/lib/ringwork/backups" "/var/lib/ringwork/archive" (not (empty .Values.backup.schedule))) }}
+{{- end }}
+
+{{/* The account of the pods that use the bucket. The nodes do not get it, so they cannot delete backups. */}}
+{{- define "backupAccount" -}}
+{{- $own := ternary (printf "%s-backup" .Release.Name) "default" (not (empty .Values.backup.serviceAccountAnnotations)) -}}
+serviceAccountName: {{ .Values.backup.serviceAccount | default $own | quote }}
+{{- end }}

@@ -4,6 +4,7 @@ metadata:
   labels: {app: {{ $name }}-backup}
 spec:
   {{- include "pod" . | nindent 2 }}
+  {{- include "backupAccount" . | nindent 2 }}
   {{- if .Values.backup.schedule }}
   restartPolicy: OnFailure
   {{- end }}
@@ -13,10 +14,8 @@ spec:
       command:
         - ringwork
         - backup
-        {{- if .Values.backup.schedule }}
-        - {{ .Values.backup.target | default "/var/lib/ringwork/backups" | quote }}
-        {{- else }}
-        - {{ .Values.backup.target | default "/var/lib/ringwork/archive" | quote }}
+        - {{ include "backupTarget" . | quote }}
+        {{- if not .Values.backup.schedule }}
         - --follow
         - --keep={{ .Values.backup.keep | default "7d" }}
         {{- end }}
@@ -35,6 +34,12 @@ spec:
         {{- range .Values.backup.env }}
         - {{ toJson . }}
         {{- end }}
+      {{- if not .Values.backup.schedule }}
+      # So `helm --wait` fails if the service does not work.
+      readinessProbe:
+        exec: {command: [ringwork, wait, archived, --timeout=8s]}
+        timeoutSeconds: 10
+      {{- end }}
       resources:
         requests: {cpu: 100m, memory: 256Mi}
       {{- include "container" . | nindent 6 }}
@@ -50,6 +55,17 @@ spec:
     {{- if not (include "backupIsInS3" .) }}
     - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}-backup}}
     {{- end }}
+{{- end }}
+
+{{- if and .Values.backup.serviceAccountAnnotations (not .Values.backup.serviceAccount) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name }}-backup
+  annotations: {{ toJson .Values.backup.serviceAccountAnnotations }}
+---
+{{- else if .Values.backup.serviceAccountAnnotations }}
+{{- fail "backup.serviceAccount names an existing account, so backup.serviceAccountAnnotations must be empty" }}
 {{- end }}
 
 {{- if .Values.backup.enabled }}
@@ -69,6 +85,17 @@ spec:
     spec:
       template:
         {{- include "backup" . | nindent 8 }}
+{{- if and .Release.IsInstall (not (.Values.restore).enabled) }}
+---
+# The first backup does not wait for the schedule.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-first-backup
+spec:
+  template:
+    {{- include "backup" . | nindent 4 }}
+{{- end }}
 {{- else }}
 apiVersion: apps/v1
 kind: Deployment

@@ -81,8 +81,8 @@ spec:
             - --config.file=/etc/prometheus/prometheus.yml
             - --storage.tsdb.path=/prometheus
             - --storage.tsdb.retention.size=1GB
-          ports:
-            - {name: web, containerPort: 9090}
+            # It has no login, so other pods must not reach it.
+            - --web.listen-address=127.0.0.1:9090
           resources:
             requests: {cpu: 50m, memory: 256Mi}
           {{- include "container" . | nindent 10 }}

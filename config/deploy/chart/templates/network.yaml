@@ -18,7 +18,7 @@ metadata:
 spec:
   selector: {app: {{ $name }}}
   ports:
-    - {name: http, port: 8098}
+    - {name: http, port: 8098, appProtocol: https}
     - {name: protobuf, port: 8087}
 ---
 apiVersion: networking.k8s.io/v1
@@ -35,3 +35,25 @@ spec:
     - ports:
         - port: 8098
         - port: 8087
+{{- with (.Values.ingress).host }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: {{ $name }}
+  annotations:
+    {{- merge (dict) ($.Values.ingress.annotations | default dict) (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") | toYaml | nindent 4 }}
+spec:
+  {{- with $.Values.ingress.class }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  # Logins must not cross the internet without encryption.
+  tls:
+    - hosts: [{{ quote . }}]
+      secretName: {{ required "an ingress needs ingress.tlsSecret, the Secret with its certificate" $.Values.ingress.tlsSecret | quote }}
+  rules:
+    - host: {{ quote . }}
+      http:
+        paths:
+          - {path: /, pathType: Prefix, backend: {service: {name: {{ $name }}, port: {name: http}}}}
+{{- end }}

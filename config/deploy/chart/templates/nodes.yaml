@@ -13,7 +13,15 @@
 {{- end }}
 {{- end }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $hostNames := concat (list $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service)) .Values.hostNames }}
+{{- $hostNames := concat (list $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service)) .Values.hostNames (compact (list (.Values.ingress).host)) }}
+{{- /* The claims of a StatefulSet cannot be changed, so a later size goes to each claim. */}}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict }}
+{{- $firstSize := .Values.storage.size }}
+{{- range dig "spec" "volumeClaimTemplates" list $present }}
+{{- $firstSize = .spec.resources.requests.storage }}
+{{- end }}
+{{- $stopSeconds := add 110 .Values.stopDelaySeconds }}
+{{- $spareSeconds := .Values.spareTimeoutSeconds | default 86400 | int }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,7 +30,7 @@ spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel
-  minReadySeconds: 30
+  minReadySeconds: 10
   selector:
     matchLabels: {app: {{ $name }}}
   template:
@@ -30,7 +38,7 @@ spec:
       labels: {app: {{ $name }}}
     spec:
       {{- include "pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: {{ add 110 .Values.stopDelaySeconds }}
+      terminationGracePeriodSeconds: {{ add $spareSeconds $stopSeconds }}
       topologySpreadConstraints:
         {{- range list .Values.zoneLabel "kubernetes.io/hostname" }}
         - maxSkew: 1
@@ -53,6 +61,10 @@ spec:
             - {name: RINGWORK__NODE__NAME, value: "$(POD)"}
             - {name: RINGWORK__NODE__DATA_DIR, value: /var/lib/ringwork/data}
             - {name: RINGWORK__HTTP__ADDRESS, value: "0.0.0.0:8098"}
+            - {name: RINGWORK__HTTP__DRAIN_DELAY, value: "{{ .Values.stopDelaySeconds }}s"}
+            {{- if (.Values.restore).enabled }}
+            - {name: RINGWORK__CLUSTER__AWAIT_RESTORE, value: "true"}
+            {{- end }}
             - {name: RINGWORK__KV__PB_ADDRESS, value: "0.0.0.0:8087"}
             - {name: RINGWORK__CLUSTER__ADDRESS, value: "0.0.0.0:8099"}
             - {name: RINGWORK__CLUSTER__ADVERTISE, value: "$(POD).{{ $name }}-nodes:8099"}
@@ -86,19 +98,24 @@ spec:
             - {name: cluster, containerPort: 8099}
           startupProbe:
             httpGet: {path: /health/live, port: http, scheme: HTTPS}
-            periodSeconds: 5
-            failureThreshold: 120
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 600
+            terminationGracePeriodSeconds: {{ $stopSeconds }}
           livenessProbe:
             httpGet: {path: /health/live, port: http, scheme: HTTPS}
             timeoutSeconds: 5
+            terminationGracePeriodSeconds: {{ $stopSeconds }}
           # A restarted pod is ready when the next one may stop, so a rolling update waits for that.
           readinessProbe:
             httpGet: {path: /health/safe, port: http, scheme: HTTPS}
             timeoutSeconds: 5
-            periodSeconds: 5
+            periodSeconds: 2
+            failureThreshold: 5
+          # Kubernetes deletes the next pod of an update even while another one is down.
           lifecycle:
             preStop:
-              sleep: {seconds: {{ .Values.stopDelaySeconds }}}
+              exec: {command: [ringwork, wait, spared, --deleted, "--timeout={{ $spareSeconds }}s"]}
           resources: {{ toJson .Values.resources }}
           {{- include "container" . | nindent 10 }}
           volumeMounts:
@@ -117,7 +134,26 @@ spec:
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
-          requests: {storage: {{ .Values.storage.size }}}
+          requests: {storage: {{ $firstSize }}}
+{{- if ne $firstSize .Values.storage.size }}
+{{- range until (int .Values.replicas) }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $name }}-{{ . }}
+  labels: {app: {{ $name }}}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $.Values.storage.class }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ $.Values.storage.size }}}
+{{- end }}
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,9 +1,12 @@
 {{- $name := .Release.Name }}
 {{- /*
-An upgrade needs the hook only if the number changes. A rollback runs the hooks of the revision that it returns to, which
-cannot know the number of that time.
+An upgrade needs the hook if the number changes, or if a pod may be waiting because it has left earlier. A rollback runs the
+hooks of the revision that it returns to, which cannot know the number of that time.
 */}}
-{{- $present := dig "spec" "replicas" -1 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict) }}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default dict }}
+{{- $wanted := int .Values.replicas }}
+{{- $ready := dig "status" "readyReplicas" 0 $present | int }}
+{{- $isDue := or (ne (dig "spec" "replicas" -1 $present | int) $wanted) (and (gt $ready 0) (lt $ready $wanted)) }}
 {{- if .Values.resizeHook }}
 # Lets the nodes of the pods that are about to be removed hand over their data.
 apiVersion: batch/v1
@@ -11,7 +14,7 @@ kind: Job
 metadata:
   name: {{ $name }}-resize
   annotations:
-    helm.sh/hook: pre-rollback{{ if ne (int $present) (int .Values.replicas) }},pre-upgrade{{ end }}
+    helm.sh/hook: pre-rollback{{ if $isDue }},pre-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
