@@ -61,7 +61,9 @@ if [ $# -eq 0 ]; then
   tests/drills/capacity.py "$release/examples/bank" grow filled estimate refuse aside tight index journal down --ext4
   tests/drills/half_broken.py "$release/examples/bank" links slow --secured
   tests/drills/deploy_files.py "$release/ringwork"
-  tests/drills/production.py "$release/examples/bank"
   # At full load an archive exceeds its limit for the CPU; docs/performance.md has both figures.
   tests/drills/archive_cost.py "$release/ringwork" memory cpu --rate 4000
+
+  cargo build --release --features s3,entities --example till
+  tests/drills/production.py "$release/examples/till"
 fi

@@ -4,7 +4,7 @@
     tests/drills/deploy_files.py PROGRAM [image] [chart]
 
 image   the build command of the Dockerfile compiles the checkout that it is given, whatever the cache holds. Needs cargo
-chart   with any values that the chart accepts, data and backups outlive their pods. Needs helm
+chart   with any values that the chart accepts, data and backups outlive their pods, and nothing is exposed. Needs helm
 """
 
 import argparse
@@ -93,6 +93,20 @@ def chart(deploy: Path, name: str) -> None:
     for values in [rf"settings.node\.data_dir={volume}/own"], ["backup.enabled=false", "backup.target=/files"]:
         require(not render(*values).returncode, f"the chart refuses {values}")
     print("data and backups are on a claim or in a bucket")
+
+    def kinds_with(text: str, *values: str) -> list[str]:
+        rendered = render(*values)
+        require(not rendered.returncode, f"the chart refuses {values}: {rendered.stderr}")
+        return sorted(re.findall(r"^kind: (\w+)", it, re.MULTILINE)[0] for it in rendered.stdout.split("\n---") if text in it)
+
+    ingress = "ingress.host=shop.example"
+    require("ingress.tlsSecret" in render(ingress).stderr, "an ingress without TLS is accepted")
+    require(kinds_with("shop.example", ingress, "ingress.tlsSecret=tls") == ["Ingress", "StatefulSet"], "the name is not served")
+
+    role = ["restore.enabled=true", "backup.target=s3://b/p", "backup.serviceAccountAnnotations.role=archive"]
+    require(kinds_with('serviceAccountName: "test-backup"', *role) == ["Deployment", "Job"], "the wrong pods have the role")
+    require(kinds_with('"role":"archive"', *role) == ["ServiceAccount"], "the account has no role")
+    print("the ingress has TLS, and only the backup and the restore have the role for S3")
 
 
 def main() -> None:

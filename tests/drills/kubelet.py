@@ -1,257 +1,158 @@
-"""A Kubernetes cluster without a container engine. The API server, etcd and the controllers are the real ones, and listen
-on loopback. This file is the scheduler, the kubelet and the DNS: it runs the pods with `containers`.
-"""
+"""A real Kubernetes with one machine, in the namespaces of engines.py: containerd, the kubelet, kube-proxy and CoreDNS."""
 
-import base64
-import datetime
 import json
-import os
-import re
 import secrets
-import shutil
-import ssl
-import subprocess
-import threading
-import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from containers import SUBNET, Container, Image, Network, run
-from nodes import Connection, Failure, require, wait_until
+from engines import HOST, REGISTRY, run, start_docker, succeeds, write
+from nodes import Testbed, wait_until
 
-API = "https://127.0.0.1:6443"
-CORE = "/api/v1/namespaces/default"
-CONTROLLERS = "statefulset,deployment,replicaset,job,cronjob,disruption,garbagecollector,serviceaccount"
-ZONE_LABEL = "topology.kubernetes.io/zone"
-POLL_SECONDS = 0.5
-RESTART_PAUSE_SECONDS = 5
-
-# Like the kubelet's probes. The API server has signed its own certificate.
-UNVERIFIED = ssl.create_default_context()
-UNVERIFIED.check_hostname = False
-UNVERIFIED.verify_mode = ssl.CERT_NONE
+SERVICES = "10.78.0.0/24"
+PODS = "10.79.0.0/24"
+SOCKET = "/run/pods/containerd.sock"
+DNS_CACHE_SECONDS = 30
+VOLUMES = 30
 
 
-class Kubernetes:
-    def __init__(self, directory: Path, images: Mapping[str, Image]) -> None:
-        self.directory, self.images = directory, images
-        self.network = Network(directory)
-        self.token = secrets.token_hex()
-        self.pods: dict[str, Pod] = {}
-        self.errors: list[str] = []
-        # The pods whose machines are gone, and those whose volumes are to be emptied before their next start.
-        self.dead: set[str] = set()
-        self.emptied: set[str] = set()
-
-        self.start_control_plane()
-        threading.Thread(target=self.follow_pods, daemon=True).start()
-
-    def start_control_plane(self) -> None:
-        directory = self.directory
-        (directory / "tokens").write_text(f"{self.token},admin,1,system:masters\n")
-        run("openssl", "genrsa", "-out", directory / "accounts.pem", "2048")
-        os.environ["KUBECONFIG"] = str(directory / "kubeconfig")
-        (directory / "kubeconfig").write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "drill",
-            "clusters": [{"name": "drill", "cluster": {"server": API, "insecure-skip-tls-verify": True}}],
-            "users": [{"name": "drill", "user": {"token": self.token}}],
-            "contexts": [{"name": "drill", "context": {"cluster": "drill", "user": "drill"}}],
-        }))
-
-        self.spawn(f"etcd --data-dir {directory}/etcd --unsafe-no-fsync")
-        self.spawn(
-            f"kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address={SUBNET}.1 "
-            f"--cert-dir={directory}/api --token-auth-file={directory}/tokens --service-cluster-ip-range=10.78.0.0/24 "
-            f"--service-account-issuer=drill --service-account-key-file={directory}/accounts.pem "
-            f"--service-account-signing-key-file={directory}/accounts.pem --endpoint-reconciler-type=none"
-        )
-        wait_until("the API server answers", lambda: self.ask("GET", CORE) is not None, 300, 1)
-        self.spawn(
-            f"kube-controller-manager --kubeconfig={directory}/kubeconfig --controllers={CONTROLLERS} "
-            "--leader-elect=false --secure-port=0"
-        )
-
-        self.must("PATCH", CORE, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
-        wait_until("the controllers run", lambda: self.ask("GET", f"{CORE}/serviceaccounts/default"), 300, 1)
-        privileged = {"metadata": {"name": "privileged"}, "spec": {"containers": [{"name": "a", "image": "a"}]}}
-        require(self.ask("POST", f"{CORE}/pods", privileged) is None, "the restricted level is not enforced")
-
-    def spawn(self, command: str) -> None:
-        with (self.directory / f"{command.split()[0]}.log").open("wb") as log:
-            subprocess.Popen(command.split(), stdout=log, stderr=log)
-
-    def ask(self, method: str, path: str, body: object = None) -> Any:
-        """`None` if the request has failed."""
-        headers = {"authorization": f"Bearer {self.token}"}
-        if method == "PATCH":
-            headers["content-type"] = "application/merge-patch+json"
-
-        connection = Connection(API, tls=UNVERIFIED)
-        answer = connection.ask(method, path, body, headers)
-        connection.close()
-        return answer.json() if answer.ok else None
-
-    def must(self, method: str, path: str, body: object = None) -> Any:
-        answer = self.ask(method, path, body)
-        require(answer is not None, f"{method} {path} has failed")
-        return answer
-
-    def follow_pods(self) -> None:
-        seen: set[str] = set()
-        while True:
-            for found in (self.ask("GET", f"{CORE}/pods") or {"items": []})["items"]:
-                name, uid = found["metadata"]["name"], found["metadata"]["uid"]
-                if uid not in seen:
-                    seen.add(uid)
-                    self.pods[name] = Pod(self, found)
-                self.pods[name].is_deleted = "deletionTimestamp" in found["metadata"]
-
-            nodes = [pod for pod in list(self.pods.values()) if pod.subdomain and not pod.has_ended]
-            names = [(pod.address, f"{pod.name}.{pod.subdomain}") for pod in nodes]
-            self.network.set_names(names + [(pod.address, pod.labels["app"]) for pod in nodes if pod.serves()])
-            time.sleep(POLL_SECONDS)
-
-    def of_app(self, app: str) -> list["Pod"]:
-        return [pod for pod in list(self.pods.values()) if pod.labels["app"] == app and not pod.has_ended]
+def get(*words: str) -> Any:
+    return json.loads(run("kubectl", "get", *words, "--output=json"))
 
 
-class Pod:
-    """A thread that runs the only container of a pod."""
+def start_registry(testbed: Testbed, tools: Path) -> None:
+    """Docker pushes to it. For containerd it also stands for Docker Hub."""
+    home = testbed.directory
+    settings = {"version": "0.1", "http": {"addr": f"{HOST}:80"}, "storage": {"filesystem": {"rootdirectory": "/var/lib/registry"}}}
+    testbed.spawn(["docker-registry", "serve", str(write(home / "registry.yml", json.dumps(settings)))], home / "registry.log")
 
-    def __init__(self, cluster: Kubernetes, found: Any) -> None:
-        self.cluster, self.spec = cluster, found["spec"]
-        self.name: str = found["metadata"]["name"]
-        self.uid: str = found["metadata"]["uid"]
-        self.labels: dict[str, str] = found["metadata"]["labels"]
-        self.subdomain: str | None = self.spec.get("subdomain")
-        self.address = cluster.network.attach()
-        self.is_ready = self.is_deleted = self.has_ended = False
-        self.restarts = 0
+    start_docker(testbed, tools, tools / "conda/bin/docker-compose", "--iptables=false", f"--insecure-registry={REGISTRY}")
+    for image in "pause:1", "prom/prometheus:v3.5.0":
+        run("docker", "tag", image, f"{REGISTRY}/{image}")
+        run("docker", "push", f"{REGISTRY}/{image}")
 
-        # Kubernetes 1.35 copies this label from the machine.
-        if self.subdomain:
-            self.labels[ZONE_LABEL] = f"zone{int(self.name.rpartition('-')[2]) % 3}"
 
-        [self.own] = self.spec["containers"]
-        self.container = self.create_container()
-        threading.Thread(target=self.run_or_report, daemon=True).start()
+def start_containerd(testbed: Testbed, tools: Path) -> None:
+    home = testbed.directory
+    addresses = {"type": "host-local", "subnet": PODS, "dataDir": "/run/pods/addresses"}
+    bridge = {"type": "bridge", "bridge": "pods", "isDefaultGateway": True, "hairpinMode": True, "ipam": addresses}
+    write(home / "cni/pods.conflist", json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}))
 
-    def serves(self) -> bool:
-        return self.is_ready and not self.is_deleted
+    settings = f"""
+        version = 2
+        root = "/var/lib/pods"
+        state = "/run/pods"
+        grpc.address = "{SOCKET}"
 
-    def variables(self) -> dict[str, str]:
-        fields = {"metadata.name": self.name} | {f"metadata.labels['{key}']": text for key, text in self.labels.items()}
-        variables: dict[str, str] = {}
-        for variable in self.own.get("env", []):
-            if "valueFrom" in variable:
-                variables[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
-            else:
-                variables[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], variable["value"])
-        return variables
+        [plugins."io.containerd.grpc.v1.cri"]
+        sandbox_image = "{REGISTRY}/pause:1"
+        disable_apparmor = true
+        restrict_oom_score_adj = true
+        cni = {{ bin_dir = "{tools}/debian/usr/lib/cni", conf_dir = "{home}/cni" }}
 
-    def volume(self, volume: Any) -> Path:
-        cluster, group = self.cluster, self.spec["securityContext"]["fsGroup"]
-        claim = volume.get("persistentVolumeClaim", {}).get("claimName")
-        directory = cluster.directory / "volumes" / str(claim or f"{self.uid}-{volume['name']}")
-        if claim and self.name in cluster.emptied:
-            cluster.emptied.remove(self.name)
-            shutil.rmtree(directory)
-        directory.mkdir(parents=True, exist_ok=True)
-        os.chown(directory, 0, group)
-        directory.chmod(0o2770)
+        [plugins."io.containerd.grpc.v1.cri".registry.mirrors."*"]
+        endpoint = ["http://{HOST}"]
+    """
+    testbed.spawn(["containerd", f"--config={write(home / 'containerd.toml', settings)}"], home / "containerd.log")
 
-        files: dict[str, bytes] = {}
-        source = volume.get("secret") or volume.get("configMap") or {}
-        if "secret" in volume:
-            stored = cluster.must("GET", f"{CORE}/secrets/{source['secretName']}")["data"]
-            items = source.get("items") or [{"key": key, "path": key} for key in stored]
-            files = {item["path"]: base64.b64decode(stored[item["key"]]) for item in items}
-        elif "configMap" in volume:
-            files = {key: text.encode() for key, text in cluster.must("GET", f"{CORE}/configmaps/{source['name']}")["data"].items()}
 
-        for name, content in files.items():
-            (directory / name).write_bytes(content)
-            (directory / name).chmod(source["defaultMode"])
-        return directory
+def start_control_plane(testbed: Testbed) -> Path:
+    """Returns the file with which all clients log in."""
+    home = testbed.directory
+    token = secrets.token_hex(16)
+    tokens = write(home / "tokens.csv", f"{token},drill,1,system:masters\n")
+    key = home / "accounts.pem"
+    run("openssl", "genrsa", "-out", key, "2048")
 
-    def create_container(self) -> Container:
-        cluster = self.cluster
-        volumes = {volume["name"]: self.volume(volume) for volume in self.spec["volumes"]}
-        mounts = {mount["mountPath"]: (volumes[mount["name"]], not mount.get("readOnly")) for mount in self.own["volumeMounts"]}
-        user = str(self.spec["securityContext"]["runAsUser"])
-        log = cluster.directory / f"{self.name}.log"
-        return Container(cluster.images[self.own["image"]], cluster.network, self.address, user, self.variables(), mounts, log)
+    login = {
+        "current-context": "drill",
+        "contexts": [{"name": "drill", "context": {"cluster": "drill", "user": "drill"}}],
+        "clusters": [{"name": "drill", "cluster": {"server": f"https://{HOST}:6443", "insecure-skip-tls-verify": True}}],
+        "users": [{"name": "drill", "user": {"token": token}}],
+    }
+    file = write(home / ".kube/config", json.dumps({"apiVersion": "v1", "kind": "Config", **login}))
+    file.chmod(0o600)
 
-    def report(self, phase: str, is_ready: bool) -> None:
-        self.is_ready = is_ready
-        now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
-        self.cluster.ask("PATCH", f"{CORE}/pods/{self.name}/status", {"status": {"phase": phase, "conditions": [condition]}})
+    testbed.spawn(["etcd", "--data-dir=/var/lib/etcd", "--unsafe-no-fsync"], home / "etcd.log")
+    flags = f"""--etcd-servers=http://127.0.0.1:2379 --cert-dir=/var/lib/apiserver --token-auth-file={tokens}
+        --service-account-issuer=https://{HOST} --service-account-key-file={key} --service-account-signing-key-file={key}
+        --service-cluster-ip-range={SERVICES} --advertise-address={HOST} --endpoint-reconciler-type=none
+        --kubelet-preferred-address-types=InternalIP"""
+    testbed.spawn(["kube-apiserver", *flags.split()], home / "apiserver.log")
+    wait_until("the API server is ready", lambda: succeeds("kubectl", "get", "--raw=/readyz"), 180, 1)
 
-    def passes(self, probe: Any) -> bool:
-        request = probe["httpGet"]
-        port = next(port["containerPort"] for port in self.own["ports"] if port["name"] == request["port"])
-        connection = Connection(f"{request['scheme'].lower()}://{self.address}:{port}", probe["timeoutSeconds"], UNVERIFIED)
-        answer = connection.ask("GET", request["path"])
-        connection.close()
-        return answer.ok
+    own = [f"--kubeconfig={file}", "--leader-elect=false", "--secure-port=0"]
+    testbed.spawn(["kube-scheduler", *own], home / "scheduler.log")
+    testbed.spawn(["kube-controller-manager", *own, "--flex-volume-plugin-dir=/var/lib/plugins"], home / "controllers.log")
+    return file
 
-    def watch_container(self) -> None:
-        """Runs the probes until the container ends or the pod is deleted."""
-        probes = {kind: self.own[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness") if f"{kind}Probe" in self.own}
-        due, failures = dict.fromkeys(probes, 0.0), dict.fromkeys(probes, 0)
-        self.report("Running", is_ready=not probes)
 
-        while self.container.exit_code() is None and not self.is_deleted:
-            for kind, probe in list(probes.items()):
-                if time.monotonic() < due[kind] or (kind != "startup" and "startup" in probes):
-                    continue
-                due[kind] = time.monotonic() + probe["periodSeconds"]
-                failures[kind] = 0 if self.passes(probe) else failures[kind] + 1
-                has_failed = failures[kind] >= probe["failureThreshold"]
+def start_machine(testbed: Testbed, login: Path) -> None:
+    home = testbed.directory
+    settings = {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "containerRuntimeEndpoint": f"unix://{SOCKET}",
+        "cgroupDriver": "cgroupfs",
+        "oomScoreAdj": 0,
+        "failSwapOn": False,
+        "volumePluginDir": "/var/lib/plugins",
+        "evictionHard": dict.fromkeys(["memory.available", "nodefs.available", "imagefs.available"], "0%"),
+        "imageGCHighThresholdPercent": 100,
+        "clusterDNS": [HOST],
+        "clusterDomain": "cluster.local",
+        "resolvConf": "",
+        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+        "authorization": {"mode": "AlwaysAllow"},
+    }
+    file = write(home / "kubelet.json", json.dumps(settings))
+    testbed.spawn(["kubelet", f"--config={file}", f"--kubeconfig={login}", f"--node-ip={HOST}"], home / "kubelet.log")
 
-                if kind == "readiness" and (has_failed if self.is_ready else not failures[kind]):
-                    self.report("Running", not self.is_ready)
-                elif kind == "startup" and not failures[kind]:
-                    del probes[kind]
-                elif kind != "readiness" and has_failed:
-                    raise Failure(f"its {kind} probe has failed")
-            time.sleep(POLL_SECONDS / 2)
+    # The zeros keep it from changing settings of the kernel.
+    flags = f"""--kubeconfig={login} --proxy-mode=iptables --cluster-cidr={PODS} --iptables-localhost-nodeports=false
+        --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0 --oom-score-adj=0"""
+    testbed.spawn(["kube-proxy", *flags.split()], home / "proxy.log")
+    run("ip", "route", "add", SERVICES, "dev", "drill")
 
-    def stop(self) -> None:
-        process = self.container.process
-        if process and process.poll() is None:
-            delay = self.own.get("lifecycle", {}).get("preStop", {}).get("sleep", {}).get("seconds", 0)
-            time.sleep(delay)
-            process.terminate()
-            process.wait(self.spec["terminationGracePeriodSeconds"] - delay)
+    zones = f"""
+        cluster.local {{
+            bind {HOST}
+            kubernetes cluster.local {{
+                kubeconfig {login} drill
+                ttl {DNS_CACHE_SECONDS}
+            }}
+            cache {DNS_CACHE_SECONDS}
+        }}
+        . {{
+            bind {HOST}
+            template ANY ANY {{
+                rcode NXDOMAIN
+            }}
+        }}
+    """
+    testbed.spawn(["coredns", "-conf", str(write(home / "Corefile", zones))], home / "dns.log")
 
-    def run(self) -> None:
-        path = f"{CORE}/pods/{self.name}"
-        self.cluster.must("POST", f"{path}/binding", {"metadata": {"name": self.name}, "target": {"name": "machine"}})
 
-        restarts_at = 0.0
-        while not self.is_deleted:
-            if time.monotonic() >= restarts_at and self.name not in self.cluster.dead:
-                self.container.start(self.own["command"])
-                self.watch_container()
-                code = self.container.exit_code()
+def offer_volumes(home: Path) -> None:
+    default = {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
+    manner = {"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": True}
+    items: list[object] = [{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": default, **manner}]
 
-                policy = self.spec["restartPolicy"]
-                is_final = code is not None and (policy == "Never" or (policy == "OnFailure" and code == 0))
-                self.report(("Failed" if code else "Succeeded") if is_final else "Running", is_ready=False)
-                self.restarts += code is not None and not is_final
-                restarts_at = float("inf") if is_final else time.monotonic() + RESTART_PAUSE_SECONDS
-            time.sleep(POLL_SECONDS / 2)
+    anywhere = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
+    for number in range(VOLUMES):
+        path = Path(f"/var/lib/volumes/v{number}")
+        path.mkdir(parents=True)
+        place = {"local": {"path": str(path)}, "nodeAffinity": {"required": anywhere}}
+        spec = {"storageClassName": "local", "capacity": {"storage": "50Gi"}, "accessModes": ["ReadWriteOnce"], **place}
+        items.append({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": path.name}, "spec": spec})
 
-        self.stop()
-        self.has_ended = True
-        self.cluster.network.detach(self.address)
-        self.cluster.ask("DELETE", path, {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}})
+    run("kubectl", "create", "--filename", write(home / "volumes.json", json.dumps({"apiVersion": "v1", "kind": "List", "items": items})))
 
-    def run_or_report(self) -> None:
-        try:
-            self.run()
-        except (Failure, subprocess.TimeoutExpired) as error:
-            self.cluster.errors.append(f"{self.name}: {error}")
+
+def start_kubernetes(testbed: Testbed, tools: Path) -> None:
+    start_registry(testbed, tools)
+    start_containerd(testbed, tools)
+    start_machine(testbed, start_control_plane(testbed))
+    offer_volumes(testbed.directory)
+
+    wait_until("the machine is ready", lambda: succeeds("kubectl", "wait", "node/drill", "--for=condition=Ready"), 180, 1)
+    run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")

@@ -1,342 +1,466 @@
 #!/usr/bin/env python3
-"""Runs the files of `deploy` as their orchestrator would, and gives the cluster no command of its own.
+"""Types the commands of docs/production.md into real Docker, Kubernetes and systemd, under load on entities and chat.
 
-    tests/drills/production.py PROGRAM [kubernetes] [compose]
+    cargo build --release --features s3,entities --example till
+    tests/drills/production.py target/release/examples/till [compose-2] [compose-5] [kubernetes] [systemd]
 
-PROGRAM is examples/bank.rs with chat: `cargo build --release --features entities --example bank`. For `compose`, any
-project of `ringwork new NAME --entity` will do. The drill needs what containers.py needs, and these on the PATH: helm,
-kubectl, kube-apiserver, kube-controller-manager, etcd and docker-compose, which conda-forge has, and prometheus.
+Each part installs a cluster, releases other code, releases broken code and goes back, releases while a node is down,
+grows, shrinks, loses all volumes and restores them, moves the archive to S3, and restores from there. No planned step may
+fail a call, and no acknowledged write may be lost.
 
-`kubernetes` takes about ten minutes. Under load on entities and chat it installs the chart, rolls out a release, grows
-from three nodes to five, empties a volume, loses a machine for good, shrinks to three, grows and rolls that back,
-restarts all pods at new addresses, and passes the expiry of the certificates.
+It needs root, version 1 of cgroups, debootstrap, iptables, ip, ssh and micromamba. The first run fetches the engines.
 """
 
 import argparse
-import collections
 import contextlib
 import json
 import os
-import random
+import re
+import shlex
 import shutil
-import ssl
+import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
-import urllib.parse
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import containers
-from containers import Container, Image, Network, run
-from kubelet import CORE, Kubernetes, Pod
-from nodes import Connection, Failure, require, wait_until
+import engines
+import kubelet
+from engines import HOST, run, succeeds
+from machines import Machines
+from nodes import Failure, Testbed, require, wait_until
+from production_load import Load
+from s3_server import Server
 
-CLIENTS = 4
-KEYS = 40
-PAUSE_SECONDS = 0.05
-# For so long a service goes on sending requests to a pod that is deleted.
-PROXY_LAG_SECONDS = 2
-CERTIFICATE_SECONDS = 60
-STEP_SECONDS = 600
+PAGE = Path(__file__).resolve().parents[2] / "docs/production.md"
+STEP_SECONDS = 900
+BROKEN = 99
+# So long a release is watched while it must not stop another node.
+HELD_SECONDS = 45
+REPLACED_POD_SECONDS = 15
+REPLACED_PODS = 10
 
 
-class Project:
-    """The directory in which `deploy` is run."""
+class Drill:
+    """The steps that all orchestrators share. `section` is their heading on the page."""
 
-    def __init__(self, program: Path, base: Path, directory: Path) -> None:
-        self.program, self.base, self.directory = program, base, directory
-        self.name = run(program, "--version").split()[0]
-        directory.mkdir()
-        os.chdir(directory)
+    section: str
+    # The name in the nodes' certificates under which the clients reach them.
+    host_name = "localhost"
 
-    def deploy(self, *words: str) -> tuple[Image, Image]:
-        """Returns the images of the program and of Prometheus."""
-        run(self.program, "deploy", *words)
-        own = containers.build_image(Path("deploy/Dockerfile"), self.program, self.base, self.directory / "image")
-        return own, containers.prometheus_image(self.base, self.directory / "prometheus")
+    def __init__(self, testbed: Testbed) -> None:
+        self.testbed = testbed
+        self.page = PAGE.read_text().split(f"\n## {self.section}\n")[1].split("\n## ")[0].replace("shop", "till")
+        self.release = 1
+        self.set_source(1)
 
-    def connect(self, address: str, host: str) -> Connection:
-        """Checks that the node at an address has a valid certificate for `host`."""
-        tls = ssl.create_default_context(cafile=self.directory / "deploy/secret/authority.pem")
-        wrap = tls.wrap_socket
-        setattr(tls, "wrap_socket", lambda socket, **_: wrap(socket, server_hostname=host))  # noqa: B010
-        return Connection(f"https://{address}:8098", 30, tls)
+    def set_source(self, release: int) -> None:
+        program = Path(self.testbed.program).read_bytes()
+        require(program.count(b"till-release=01") == 1, "the program is not the example till")
+        Path("src").mkdir(exist_ok=True)
+        Path("src/till").unlink(missing_ok=True)
+        Path("src/till").write_bytes(program.replace(b"till-release=01", b"till-release=%02d" % release))
+        Path("src/till").chmod(0o755)
 
-    def add_client(self, node: Container) -> dict[str, str]:
-        added = json.loads(node.must(self.name, "user", "add", "client", "--role", "writer", "--token", "--json"))
-        return {"authorization": f"Bearer {added['token']}"}
+    def commands(self, task: str) -> list[str]:
+        """Those of the first block after the task's name in bold. The tag of the image follows the release."""
+        found = re.search(rf"\*\*{task}\.?\*\*.*?```console\n(.*?)```", self.page, re.DOTALL)
+        require(found, f"the page does not say how to: {task}")
+        lines = found[1].splitlines() if found else []
+        return [line.removeprefix("$ ").replace("/till:2", f"/till:{self.release}") for line in lines if line.startswith("$ ")]
 
-    def check_copies(self, node: Container, members: int) -> None:
-        def ask(*words: str) -> Any:
-            return json.loads(node.must(self.name, *words, "--json"))
+    def launch(self, command: str) -> subprocess.Popen[Any]:
+        log = self.testbed.directory / "shell.log"
+        with log.open("a") as file:
+            print(f"{time.strftime('%X')} $ {command}", file=file)
+        return self.testbed.spawn(["bash", "-ec", command], log, stdin=subprocess.DEVNULL)
 
-        wait_until(f"{members} members", lambda: len(ask("cluster", "status")["members"]) == members, STEP_SECONDS, 2)
-        wait_until("all are admitted", lambda: not ask("cluster", "status")["staged"], STEP_SECONDS, 2)
-        for state in ("settled", "safe"):
-            node.must(self.name, "wait", state, "--timeout", f"{STEP_SECONDS}s")
+    def output(self) -> str:
+        """What the last command has printed."""
+        return re.split(r"\n\d\d:\d\d:\d\d \$ ", (self.testbed.directory / "shell.log").read_text(errors="replace"))[-1]
 
-        wait_until("all groups serve", lambda: all(it["state"] == "ok" for it in ask("entities", "status")["groups"]), 30, 1)
-        require(all(len(set(it["voters"])) == 3 for it in ask("entities", "status")["groups"]), "a group lacks a voter")
-        require(ask("ring", "status")["node_violations"][:2] == [0, 0], "two copies share a node")
+    def attempt(self, command: str) -> bool:
+        if command.startswith("export "):
+            self.testbed.environment.update(word.partition("=")[::2] for word in shlex.split(command)[1:])
+            return True
+        return self.launch(command).wait(STEP_SECONDS) == 0
 
-    def check_operations(self, node: Container, prometheus: Container, nodes: int) -> None:
-        """The backups and the metrics work, and nothing else is on the checklist."""
+    def type(self, *commands: str) -> None:
+        for command in commands:
+            require(self.attempt(command), f"this has failed: {self.output()[-3000:]}")
 
-        def problems() -> list[Any]:
-            found = json.JSONDecoder().raw_decode(node.execute(self.name, "doctor", "--production", "--json")[1])[0]
-            # The drill's certificates are always about to expire.
-            return [it for it in found["findings"] if it["severity"] == "problem" and it["check"] != "certificates"]
+    def do(self, task: str) -> None:
+        self.type(*self.commands(task))
 
+    def fail_to(self, task: str, reason: str) -> None:
+        *first, last = self.commands(task)
+        self.type(*first)
+        require(not self.attempt(last) and reason in self.output(), f"this should fail with {reason!r}: {self.output()[-3000:]}")
+
+    def at_node(self) -> list[str]:
+        """The words that run the program as the operator."""
+        raise NotImplementedError
+
+    def addresses(self) -> list[str]:
+        """What the load balancer knows."""
+        raise NotImplementedError
+
+    def releases(self) -> set[int]:
+        """Those of the nodes and of the backup service."""
+        raise NotImplementedError
+
+    def release_broken_code(self) -> None:
+        good, self.release = self.release, BROKEN
+        self.set_source(BROKEN)
+        self.fail_to("Release", "this release is broken")
+
+        self.release = good
+        self.set_source(good)
+        self.do("Release")
+
+    def release_with_a_node_down(self) -> None:
+        raise NotImplementedError
+
+    def shrink_again(self) -> None:
+        self.do("Shrink")
+
+    def own_steps(self) -> None:
+        raise NotImplementedError
+
+    def lose_backup_volume(self) -> None:
+        raise NotImplementedError
+
+    def ask(self, *words: str) -> Any:
+        return json.loads(run(*self.at_node(), *words, "--json"))
+
+    def change_code(self) -> None:
+        self.release += 1
+        self.set_source(self.release)
+
+    def check(self) -> None:
+        *first, doctor = self.commands("Check")
+        self.type(*first)
         with contextlib.suppress(Failure):
-            wait_until("doctor finds no problem", lambda: not problems(), 120, 5)
-        require(not problems(), f"doctor finds {problems()}")
-
-        api = Connection(f"http://{prometheus.address}:9090/api/v1")
-        query = "/query?query=" + urllib.parse.quote("ringwork_ready == 1 and on (instance) up == 1")
-        wait_until("Prometheus sees all nodes", lambda: len(api.ask("GET", query).json()["data"]["result"]) == nodes, 60, 2)
-        require("RingworkAutomationWaits" in api.ask("GET", "/rules").text, "Prometheus has no alerts")
-
-
-class Load:
-    """Clients that deposit and chat through the service. They repeat nothing."""
-
-    def __init__(self, project: Project, endpoints: Callable[[], list[str]], login: dict[str, str]) -> None:
-        self.project, self.endpoints, self.login = project, endpoints, login
-        self.deposits: collections.Counter[str] = collections.Counter()
-        self.unknown: collections.Counter[str] = collections.Counter()
-        self.messages: dict[str, set[str]] = collections.defaultdict(set)
-        self.failures: list[str] = []
-        self.begun_at: dict[int, float] = {}
-        self.lock = threading.Lock()
-        self.is_over = False
-        self.threads = [threading.Thread(target=self.run, daemon=True) for _ in range(CLIENTS)]
-        for thread in self.threads:
-            thread.start()
-
-    def run(self) -> None:
-        connections: dict[str, Connection] = {}
-        while not self.is_over:
-            time.sleep(PAUSE_SECONDS)
-            self.begun_at[threading.get_ident()] = time.monotonic()
-            if not (endpoints := self.endpoints()):
-                self.failures.append("the service has no endpoint")
-                continue
-
-            address, key, is_chat = random.choice(endpoints), f"k{random.randrange(KEYS)}", random.random() < 0.5
-            if address not in connections:
-                connections[address] = self.project.connect(address, self.project.name)
-            path, body = (f"/chat/users/{key}/messages", {"text": "hi"}) if is_chat else (f"/accounts/{key}/deposit", {"cents": 1})
-            answer = connections[address].fresh().ask("POST", path, body, self.login)
-
-            with self.lock:
-                if not answer.ok:
-                    self.failures.append(f"{path} at {address}: {answer}")
-                if not is_chat:
-                    (self.deposits if answer.ok else self.unknown)[key] += 1
-                elif answer.ok:
-                    self.messages[key].add(answer.json()["id"])
-
-    def take_failures(self) -> list[str]:
-        """Waits for the calls under way first. One that went to a killed pod fails only at its timeout."""
-        after = time.monotonic() + PROXY_LAG_SECONDS
-        wait_until("the calls under way have ended", lambda: min(self.begun_at.values()) > after, STEP_SECONDS, 0.2)
-        with self.lock:
-            failures, self.failures = self.failures, []
-        return failures
-
-    def check_writes(self) -> int:
-        """Returns the number of acknowledged writes, which must all be there."""
-        with self.lock:
-            deposits, messages = self.deposits.copy(), {key: set(ids) for key, ids in self.messages.items()}
-        connection = self.project.connect(self.endpoints()[0], self.project.name)
-
-        for key, count in deposits.items():
-            balance = connection.ask("GET", f"/accounts/{key}/balance", None, self.login)
-            most = self.deposits[key] + self.unknown[key] + CLIENTS
-            require(balance.ok and count <= balance.json() <= most, f"{key} has {balance} after {count} deposits")
-        for key, ids in messages.items():
-            page = connection.ask("GET", f"/chat/users/{key}/messages?limit=1000", None, self.login)
-            require(page.ok and ids <= {it["id"] for it in page.json()["messages"]}, f"messages of {key} are lost: {page}")
-        return deposits.total() + sum(map(len, messages.values()))
-
-
-class KubernetesDrill:
-    def __init__(self, project: Project) -> None:
-        self.project, self.name = project, project.name
-        own, prometheus = project.deploy("kubernetes", "--image", "bank:1")
-        self.cluster = Kubernetes(project.directory, {"bank:1": own, "bank:2": own, "prom/prometheus:v3.5.0": prometheus})
-        self.served_at: dict[str, float] = {}
-
-    def helm(self, command: str, *values: str) -> None:
-        flags = ["--reuse-values"] if command == "upgrade" else []
-        run("helm", command, self.name, "deploy/chart", "--timeout=10m", *flags, *(f"--set={value}" for value in values))
-
-    def pod(self, number: int) -> Pod:
-        return self.cluster.pods[f"{self.name}-{number}"]
-
-    def endpoints(self) -> list[str]:
-        now = time.monotonic()
-        self.served_at |= {pod.address: now for pod in self.cluster.of_app(self.name) if pod.serves()}
-        return [address for address, at in list(self.served_at.items()) if now < at + PROXY_LAG_SECONDS]
-
-    def wait_for_pods(self, count: int, holds: Callable[[Pod], bool] = lambda _: True) -> None:
-        def are_there() -> bool:
-            require(not self.cluster.errors, str(self.cluster.errors))
-            pods = [pod for pod in self.cluster.of_app(self.name) if pod.name not in self.cluster.dead]
-            return len(pods) == count and all(pod.serves() and holds(pod) for pod in pods)
-
-        wait_until(f"{count} pods are ready", are_there, STEP_SECONDS, 0.5)
-
-    def replace_pods(self, pods: list[Pod], count: int) -> None:
-        for pod in pods:
-            self.cluster.must("DELETE", f"{CORE}/pods/{pod.name}")
-        self.wait_for_pods(count, lambda pod: pod not in pods)
+            wait_until("a minute has passed", lambda: self.attempt(doctor), 60, 5)
+        self.type(doctor)
 
     @contextlib.contextmanager
-    def step(self, what: str, members: int, is_planned: bool = True) -> Iterator[None]:
+    def step(self, what: str, members: int = 3) -> Iterator[None]:
+        """When the page's commands have returned, their work must be done."""
         begun = time.monotonic()
         yield
-        self.wait_for_pods(members)
-        self.project.check_copies(self.pod(1).container, members)
+        seconds = time.monotonic() - begun
 
-        failures = self.load.take_failures()
-        require(not (is_planned and failures), f"{what}: {len(failures)} calls have failed, such as {failures[:5]}")
+        status = self.ask("cluster", "status")
+        states = [member["status"] for member in status["members"]]
+        require(states == ["valid"] * members and not status["staged"], f"{what}: the cluster is {status}")
+        require(self.releases() == {self.release}, f"{what}: the releases {self.releases()} run")
+
+        calls, failures = self.load.take_results()
+        require(not failures, f"{what}: {len(failures)} of {calls} calls have failed, such as {failures[:8]}")
         writes = self.load.check_writes()
-        print(f"{what}: {time.monotonic() - begun:.0f} s, {len(failures)} calls failed, all {writes} writes are there", flush=True)
+        print(f"{self.section}, {what}: {seconds:.0f} s; none of {calls} calls failed; all {writes} writes are there", flush=True)
 
-    def check_operations(self, nodes: int) -> None:
-        [prometheus] = self.cluster.of_app(f"{self.name}-prometheus")
-        self.project.check_operations(self.pod(0).container, prometheus.container, nodes)
+    def restore(self, what: str) -> None:
+        # The archive is asynchronous, so only what it has can come back.
+        self.load.pause()
+        for _ in range(3):
+            run(*self.at_node(), "wait", "archived")
+
+        with self.step(what):
+            self.do("Restore")
+            self.load.resume()
+            self.check()
 
     def run(self) -> None:
-        run("helm", "lint", "--strict", "deploy/chart")
-        run("kubectl", "create", "secret", "generic", self.name, "--from-file=deploy/secret")
-        self.helm("install", "removeAfter=40s", rf"settings.security\.certificate_lifetime={CERTIFICATE_SECONDS}s")
-        self.wait_for_pods(3)
-        self.load = Load(self.project, self.endpoints, self.project.add_client(self.pod(0).container))
+        self.do("Install")
+        token = self.ask("user", "add", "client", "--role", "writer", "--token")["token"]
+        self.load = Load(self.addresses, self.host_name, Path("deploy/secret/authority.pem"), token)
+        with self.step("install"):
+            self.check()
 
-        with self.step("install", 3):
-            self.check_operations(3)
+        with self.step("a release with other code"):
+            self.change_code()
+            self.do("Release")
+        with self.step("a broken release and its rollback"):
+            self.release_broken_code()
+        self.release_with_a_node_down()
 
-        with self.step("roll out a release", 3):
-            self.helm("upgrade", "image=bank:2")
-            self.wait_for_pods(3, lambda pod: pod.own["image"] == "bank:2")
+        with self.step("growth", 5):
+            self.do("Grow")
+        with self.step("a shrink"):
+            self.do("Shrink")
+        with self.step("growth on the volumes of nodes that have left", 5):
+            self.do("Grow")
+        with self.step("a second shrink"):
+            self.shrink_again()
+        self.own_steps()
+        self.restore("the loss of all nodes' volumes, and the restore")
 
-        with self.step("grow to five", 5):
-            self.helm("upgrade", "replicas=5")
-
-        with self.step("empty the volume of pod 0", 5):
-            self.cluster.emptied.add(self.pod(0).name)
-            self.replace_pods([self.pod(0)], 5)
-            require(self.pod(0).restarts == 0, "the orchestrator has seen the node fail")
-
-        with self.step("lose pod 4 for good", 4, is_planned=False):
-            self.cluster.dead.add(self.pod(4).name)
-            self.pod(4).container.kill()
-
-        with self.step("shrink to three", 3):
-            self.helm("upgrade", "replicas=3")
-
-        with self.step("grow to four, on the volume of a node that has left", 4):
-            self.helm("upgrade", "replicas=4")
-
-        with self.step("roll back to the release with three", 3):
-            run("helm", "rollback", self.name, "2", "--timeout=10m")
-
-        with self.step("restart all at new addresses", 3, is_planned=False):
-            pods = self.cluster.of_app(self.name)
-            for pod in pods:
-                pod.is_deleted = True
-                pod.container.kill()
-            self.replace_pods(pods, 3)
-
-        with self.step("pass the expiry of the certificates", 3):
-            time.sleep(CERTIFICATE_SECONDS + 10)
-            require(not any(pod.restarts for pod in self.cluster.of_app(self.name)), "a node has restarted")
-            self.check_operations(3)
-
-        self.load.is_over = True
-        [backup] = self.cluster.of_app(f"{self.name}-backup")
-        print(backup.container.must(*backup.own["command"][:3], "--verify").splitlines()[-1])
+        Server(self.testbed, "garage", f"{HOST}:3900")
+        with self.step("the archive moves to S3"):
+            self.do("Move the archive")
+            self.check()
+        self.lose_backup_volume()
+        self.restore("the loss of all volumes, and the restore from S3")
 
 
-def start_service(service: Any, secrets: Any, image: Image, network: Network, address: str, log: Path) -> Container:
-    mounts = {f"/run/secrets/{it['source']}": (Path(secrets[it["source"]]["file"]), False) for it in service["secrets"]}
-    for mount in service["volumes"] + [{"type": "tmpfs", "target": path} for path in service.get("tmpfs", [])]:
-        source = Path(mount["source"]) if mount["type"] == "bind" else Path(tempfile.mkdtemp(dir=log.parent))
-        if mount["type"] != "bind":
-            # A new volume gets the owner and the mode of its mount point in the image.
-            like = (image.root / mount["target"].lstrip("/")).stat()
-            os.chown(source, like.st_uid, like.st_gid)
-            source.chmod(like.st_mode)
-        mounts[mount["target"]] = (source, not mount.get("read_only"))
-
-    # Compose leaves a variable without a value unset.
-    variables = {name: value for name, value in service.get("environment", {}).items() if value is not None}
-    container = Container(image, network, address, image.user, variables, mounts, log)
-    container.start(service.get("entrypoint") or image.entrypoint + (service.get("command") or image.command))
-    return container
+def release_in(*words: str) -> int:
+    """Runs a shell there, and reads the program's release."""
+    found = run(*words, "sh", "-c", "grep -aho 'till-release=[0-9][0-9]' /usr/local/bin/till")
+    return int(found.split("=")[-1])
 
 
-def compose(project: Project) -> None:
-    own, prometheus = project.deploy("compose")
-    file = json.loads(run("docker-compose", "-f", "deploy/compose.yaml", "config", "--format", "json"))
-    network = Network(project.directory)
-    addresses = {name: network.attach() for name in file["services"]}
-    network.set_names([(address, name) for name, address in addresses.items()])
+class Compose(Drill):
+    section = "Docker Compose"
+    compose = ("docker", "compose", "-f", "deploy/compose.yaml")
 
-    def is_healthy(name: str) -> bool:
-        return running[name].execute(*own.health_check)[0] == 0
+    def __init__(self, testbed: Testbed, tools: Path, compose: Path) -> None:
+        engines.start_docker(testbed, tools, compose)
+        print(run("docker", "--version").strip(), "with", run("docker", "compose", "version").strip(), flush=True)
+        super().__init__(testbed)
 
-    running: dict[str, Container] = {}
-    for name, service in sorted(file["services"].items(), key=lambda entry: "depends_on" in entry[1]):
-        wait_until(f"{name} may start", lambda: all(map(is_healthy, service.get("depends_on", []))), 120, 1)  # noqa: B023
-        image = own if "build" in service else prometheus
-        running[name] = start_service(service, file["secrets"], image, network, addresses[name], project.directory / f"{name}.log")
+    def at_node(self) -> list[str]:
+        return [*self.compose, "exec", "-T", "n2", "till"]
 
-    project.check_copies(running["n1"], 3)
-    project.check_operations(running["n1"], running["prometheus"], 3)
+    def addresses(self) -> list[str]:
+        return [f"127.0.0.1:{port}" for port in range(8098, 8148, 10)]
 
-    node = project.connect(addresses["n2"], "localhost")
-    require(node.ask("GET", "/admin/status").status == 401, "the cluster is open")
-    monitor = {"authorization": "Bearer " + Path("deploy/secret/monitor-token").read_text()}
-    require(node.ask("GET", "/admin/status", None, monitor).ok, "the token for monitoring is refused")
-    require(node.ask("GET", "/admin/backup", None, monitor).status == 403, "the token for monitoring can read data")
+    def releases(self) -> set[int]:
+        services = set(run(*self.compose, "ps", "--all", "--services").split()) - {"prometheus"}
+        return {release_in(*self.compose, "exec", "-T", service) for service in services}
 
-    print(running["n1"].must(project.name, "doctor", "--production"))
-    for container in running.values():
-        require(container.exit_code() is None, f"{container.log.stem} has ended")
-        container.kill()
+    def release_with_a_node_down(self) -> None:
+        with self.load.crash():
+            run(*self.compose, "kill", "n3")
+        with self.step("a release while a node is down"):
+            self.change_code()
+            self.do("Release")
+
+    def own_steps(self) -> None:
+        with self.step("a mistyped setting"):
+            file = Path("deploy/compose.yaml")
+            text = file.read_text()
+            file.write_text(text.replace("DRAIN_DELAY", "DRAIN_DELY"))
+            self.fail_to("Release", "No node was stopped")
+            file.write_text(text)
+
+        with self.step("a second secret"):
+            run("src/till", "deploy", "compose", "--out", "second")
+            run("docker", "build", "--file=second/Dockerfile", "--target=build", "--tag=sources", ".")
+            found = run("docker", "run", "--rm", "sources", "find", "/source", "-name", "*-key.pem", "-o", "-name", "*-token")
+            require(not found, f"the build has the secrets {found}")
+
+    def lose_backup_volume(self) -> None:
+        run("docker", "volume", "rm", "till_backup")
+
+
+class Kubernetes(Drill):
+    section = "Kubernetes"
+    host_name = "till"
+
+    def __init__(self, testbed: Testbed, tools: Path) -> None:
+        kubelet.start_kubernetes(testbed, tools)
+        super().__init__(testbed)
+        self.service = ""
+
+    def at_node(self) -> list[str]:
+        return ["kubectl", "exec", "till-1", "--", "till"]
+
+    def addresses(self) -> list[str]:
+        return [self.service]
+
+    def do(self, task: str) -> None:
+        commands = self.commands(task)
+        # The page tells the reader to give a new installation the earlier values.
+        if task == "Restore":
+            values = json.loads(run("helm", "get", "values", "till", "--output=json"))
+            earlier = engines.write(self.testbed.directory / "values.json", json.dumps(values))
+            commands = [f"{it} --values {earlier}" if it.startswith("helm install") else it for it in commands]
+
+        self.type(*commands)
+        self.service = kubelet.get("service", "till")["spec"]["clusterIP"] + ":8098"
+
+    def pods(self, selector: str = "app=till") -> dict[str, Any]:
+        return {pod["metadata"]["name"]: pod for pod in kubelet.get("pods", f"--selector={selector}")["items"]}
+
+    def releases(self) -> set[int]:
+        return {release_in("kubectl", "exec", name, "--") for name in self.pods("app in (till, till-backup)")}
+
+    def processes(self, *names: str) -> list[Any]:
+        pods = self.pods()
+        return [pods[name]["status"]["containerStatuses"][0]["state"].get("running") for name in names]
+
+    def begin_release(self) -> subprocess.Popen[Any]:
+        *first, upgrade = self.commands("Release")
+        self.type(*first)
+        return self.launch(upgrade)
+
+    def release_broken_code(self) -> None:
+        good, self.release = self.release, BROKEN
+        self.set_source(BROKEN)
+        others = self.processes("till-0", "till-1")
+        upgrade = self.begin_release()
+
+        def has_crashed() -> bool:
+            return any(it["restartCount"] for it in self.pods().get("till-2", {}).get("status", {}).get("containerStatuses", []))
+
+        wait_until("the new pod has crashed", has_crashed, STEP_SECONDS, 2)
+        time.sleep(HELD_SECONDS)
+        require(upgrade.poll() is None and self.processes("till-0", "till-1") == others, "the broken release has gone on")
+        upgrade.send_signal(signal.SIGINT)
+        require(upgrade.wait(STEP_SECONDS), "Helm has reported a success")
+
+        self.release = good
+        self.set_source(good)
+        self.do("Roll back")
+
+    def release_with_a_node_down(self) -> None:
+        with self.step("a release while a node is down"):
+            volume = Path("/var/lib/volumes") / kubelet.get("pvc", "data-till-0")["spec"]["volumeName"]
+            away = volume.rename(volume.with_suffix(".away"))
+            run("kubectl", "delete", "pod", "till-0")
+
+            others = self.processes("till-1", "till-2")
+            self.change_code()
+            upgrade = self.begin_release()
+            time.sleep(HELD_SECONDS)
+            require(upgrade.poll() is None and self.processes("till-1", "till-2") == others, "a second node was stopped")
+
+            away.rename(volume)
+            require(upgrade.wait(STEP_SECONDS) == 0, f"the release has failed: {self.output()}")
+
+    def shrink_again(self) -> None:
+        # Afterwards Helm no longer owns the number.
+        for replicas in 4, 5:
+            run("kubectl", "scale", "statefulset/till", f"--replicas={replicas}")
+        self.do("Shrink")
+
+    def seconds_until_ready(self, name: str) -> float:
+        """From the moment at which the old pod is gone."""
+        run("kubectl", "delete", "pod", name)
+        begun = time.monotonic()
+        wait_until(f"{name} is ready", lambda: succeeds("kubectl", "wait", f"pod/{name}", "--for=condition=Ready"), STEP_SECONDS, 0.2)
+        return time.monotonic() - begun
+
+    def own_steps(self) -> None:
+        with self.step(f"{REPLACED_PODS} replaced pods"):
+            times = [round(self.seconds_until_ready(f"till-{number % 3}"), 1) for number in range(REPLACED_PODS)]
+            print(f"they were ready after {times} s", flush=True)
+            require(max(times) <= REPLACED_POD_SECONDS, "a pod has waited, perhaps for the DNS cache")
+
+        with self.step("larger volumes, and a lost one"):
+            self.do("Enlarge the volumes")
+            sizes = {kubelet.get("pvc", f"data-till-{number}")["spec"]["resources"]["requests"]["storage"] for number in range(3)}
+            require(sizes == {"20Gi"}, f"the claims ask for {sizes}")
+
+            self.do("Replace a lost volume")
+            wait_until("the pod is ready", lambda: succeeds("kubectl", "wait", "pod/till-0", "--for=condition=Ready"), STEP_SECONDS, 1)
+            run(*self.at_node(), "wait", "settled", "--timeout=10m")
+
+    def lose_backup_volume(self) -> None:
+        run("kubectl", "delete", "pvc", "till-backup")
+
+
+class Systemd(Drill):
+    section = "systemd"
+    nodes = tuple(f"10.0.0.{number}" for number in range(1, 6))
+    operations = "10.0.0.9"
+
+    def __init__(self, testbed: Testbed, tools: Path) -> None:
+        machines = Machines(testbed, tools)
+        for address in *self.nodes, self.operations:
+            machines.boot(address)
+        super().__init__(testbed)
+
+    def at_node(self) -> list[str]:
+        return ["env", "RINGWORK_NODE=https://10.0.0.2:8098", "RINGWORK_CERTIFICATES=deploy/secret", "src/till"]
+
+    def addresses(self) -> list[str]:
+        return [f"{address}:8098" for address in self.nodes]
+
+    def releases(self) -> set[int]:
+        script = "for id in $(cat /sys/fs/cgroup/unified/system.slice/till{,-backup}.service/cgroup.procs 2>/dev/null); do"
+        script += " grep -aho 'till-release=[0-9][0-9]' /proc/$id/exe; done"
+        found = [run("ssh", host, "sudo", "bash", "-c", shlex.quote(script)) for host in (*self.nodes, self.operations)]
+        return {int(line.split("=")[-1]) for text in found for line in text.split()}
+
+    def release_with_a_node_down(self) -> None:
+        with self.load.crash():
+            run("ssh", "10.0.0.3", "sudo systemctl kill --signal KILL till; sudo systemctl stop till")
+        with self.step("a release while a node is down"):
+            self.change_code()
+            run("ip", "link", "set", "to-m3", "down")
+            self.fail_to("Release", "Nothing was changed")
+            run("ip", "link", "set", "to-m3", "up")
+            self.do("Release")
+
+    def own_steps(self) -> None:
+        listening = run("ssh", self.operations, "ss --no-header --listening --tcp --numeric")
+        exposed = {line.split()[3] for line in listening.splitlines()} - {"0.0.0.0:22", "[::]:22", "127.0.0.1:9091"}
+        require(not exposed, f"the machine for operations listens at {exposed}")
+
+        with self.step("a mistyped setting"):
+            file = Path("deploy/systemd/10.0.0.2.toml")
+            text = file.read_text()
+            file.write_text(text.replace("remove_after", "remove_afer"))
+            self.fail_to("Release", "No node was stopped")
+            file.write_text(text)
+
+        with self.step("a second cluster with the same machine for operations"):
+            for host in self.nodes[3:]:
+                run("ssh", host, "sudo rm -r /etc/till/secret")
+            run("src/till", "deploy", "systemd", *self.nodes[3:], self.operations, "--out", "second")
+            is_refused = not self.attempt("second/systemd/install.sh src/till") and "10.0.0.9 has another secret" in self.output()
+            require(is_refused, f"the secret is not protected: {self.output()}")
+
+    def lose_backup_volume(self) -> None:
+        run("ssh", self.operations, "sudo rm -r /var/lib/private/till-backup/archive")
+
+
+def run_part(part: str, program: Path, tools: Path, directory: Path) -> None:
+    engines.furnish(directory)
+    (directory / "till").mkdir()
+    os.chdir(directory / "till")
+
+    with Testbed(str(program), directory) as testbed:
+        if part == "kubernetes":
+            Kubernetes(testbed, tools).run()
+        elif part == "systemd":
+            Systemd(testbed, tools).run()
+        else:
+            plugin = tools / "conda/bin/docker-compose" if part == "compose-5" else tools / engines.PLUGINS / "docker-compose"
+            Compose(testbed, tools, plugin).run()
 
 
 def main() -> None:
+    parts = ["compose-2", "compose-5", "kubernetes", "systemd"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path)
-    parser.add_argument("parts", nargs="*", default=["compose", "kubernetes"])
-    parser.add_argument("--base", type=Path, default=Path("target/tools/bookworm"), help="where the Debian root is kept")
+    parser.add_argument("parts", nargs="*", default=parts)
+    parser.add_argument("--tools", type=Path, default=Path("target/tools/engines"), help="where the engines are kept")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    program, base = arguments.program.resolve(), arguments.base.resolve()
-    parts: dict[str, Callable[[Project], None]] = {"compose": compose, "kubernetes": lambda it: KubernetesDrill(it).run()}
+    program, tools = arguments.program.resolve(), arguments.tools.resolve()
     if not set(arguments.parts) <= set(parts):
-        parser.error(f"the parts are {' and '.join(parts)}")
+        parser.error(f"the parts are {', '.join(parts)}")
 
-    containers.bootstrap(base)
-    containers.isolate()
-    directory = Path(tempfile.mkdtemp(prefix="production-"))
-    try:
-        for part in arguments.parts:
-            parts[part](Project(program, base, directory / part))
-            print(f"{part} has passed", flush=True)
-    except (Failure, subprocess.TimeoutExpired) as failure:
-        sys.exit(f"FAILED: {failure}\nThe logs are in {directory}")
+    if arguments.inside:
+        run_part(arguments.parts[0], program, tools, arguments.inside)
+        return
 
-    for image in sorted(directory.glob("*/*/root")):
-        run("umount", "--lazy", image)
-    shutil.rmtree(directory, ignore_errors=True)
+    engines.install(tools)
+    for part in arguments.parts:
+        directory = Path(tempfile.mkdtemp(prefix=f"{part}-"))
+        again = [sys.executable, sys.argv[0], str(program), part, f"--tools={tools}", f"--inside={directory}"]
+        if engines.isolate(tools, directory, again):
+            sys.exit(f"FAILED: {part}. The logs are in {directory}")
+
+        shutil.rmtree(directory)
+        print(f"{part} has passed", flush=True)
 
 
 if __name__ == "__main__":

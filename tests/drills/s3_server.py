@@ -30,10 +30,10 @@ READ_FAULTS = ["cut download", "503"]
 class Server:
     """Has one empty bucket. The testbed's AWS_* variables lead to it, so start it before the nodes."""
 
-    def __init__(self, testbed: Testbed, kind: str) -> None:
+    def __init__(self, testbed: Testbed, kind: str, address: str | None = None) -> None:
         require(shutil.which(kind), f"{kind} is not on the PATH; conda-forge has the packages garage and minio-server")
         self.testbed = testbed
-        self.address = free_address()
+        self.address = address or free_address()
         self.url = f"http://{self.address}"
         self.key = f"GK{secrets.token_hex(12)}"
         self.secret = secrets.token_hex(32)
