@@ -10,12 +10,12 @@ import hashlib
 import os
 import shlex
 import shutil
+import signal
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from nodes import Testbed, require, wait_until
+from nodes import Testbed, interrupt, require, wait_until
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 MIRROR = os.environ.get("MIRROR", "http://deb.debian.org/debian")
@@ -29,7 +29,7 @@ CONDA_PACKAGES = [
     *("kubernetes-helm=4.2", "etcd=3.4", "coredns=1.8", "docker-compose=5.5.1", "garage"),
 ]
 MACHINE_PACKAGES = "systemd,systemd-sysv,systemd-container,dbus,openssh-server,sudo,iproute2"
-PLUGINS = "debian/usr/libexec/docker/cli-plugins"
+PLUGINS = "usr/libexec/docker/cli-plugins"
 CGROUPS = Path("/sys/fs/cgroup")
 # The kubelet and Docker write these, and no namespace has its own.
 SHARED_SETTINGS = [
@@ -117,6 +117,9 @@ def install(tools: Path) -> None:
         for suite, packages in DEBIAN_PACKAGES.items():
             for package in download(suite, tools / suite, ["download", *packages]):
                 run("dpkg-deb", "--extract", package, tools / "debian")
+        # Compose 5 needs a newer buildx, and conda-forge's does not know its own version.
+        for package in download("forky", tools / "forky", ["download", "docker-buildx"]):
+            run("dpkg-deb", "--extract", package, tools / "newer")
         run("micromamba", "create", "--yes", "--prefix", tools / "conda", "--channel", "conda-forge", *CONDA_PACKAGES)
 
         for root, flags in ("image", []), ("machine", [f"--include={MACHINE_PACKAGES}"]):
@@ -158,6 +161,7 @@ def isolate(tools: Path, directory: Path, words: Sequence[str]) -> int:
     namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--kill-child", "--mount-proc"]
     command = in_cgroups(groups, "unshare", *namespaces, "tini-static", "--", *words)
 
+    signal.signal(signal.SIGTERM, interrupt)
     process = subprocess.Popen(command, env={"PATH": path, "HOME": str(directory), "LANG": "C.UTF-8"})
     try:
         return process.wait()
@@ -203,13 +207,14 @@ def furnish(directory: Path) -> None:
     write(directory / "bin/cargo", CARGO)
 
 
-def start_docker(testbed: Testbed, tools: Path, compose: Path, *flags: str) -> None:
+def start_docker(testbed: Testbed, tools: Path, has_compose_5: bool, *flags: str) -> None:
     """Its images of Debian, Rust and Prometheus are made here, because no registry can be reached."""
     home = testbed.directory
     plugins = home / ".docker/cli-plugins"
     plugins.mkdir(parents=True)
-    (plugins / "docker-buildx").symlink_to(tools / PLUGINS / "docker-buildx")
-    (plugins / "docker-compose").symlink_to(compose)
+    buildx_from, compose_from = (f"newer/{PLUGINS}", "conda/bin") if has_compose_5 else [f"debian/{PLUGINS}"] * 2
+    (plugins / "docker-buildx").symlink_to(tools / buildx_from / "docker-buildx")
+    (plugins / "docker-compose").symlink_to(tools / compose_from / "docker-compose")
 
     settings = write(home / "daemon.json", "{}")
     own = [f"--config-file={settings}", "--group=0", "--exec-opt=native.cgroupdriver=cgroupfs"]
@@ -234,7 +239,3 @@ def start_docker(testbed: Testbed, tools: Path, compose: Path, *flags: str) -> N
     }.items():
         write(context / "Dockerfile", "\n".join(["FROM debian:bookworm-slim", *steps]))
         run("docker", "build", "--tag", name, context)
-
-
-if __name__ == "__main__":
-    install(Path(sys.argv[1]).resolve())

@@ -13,10 +13,15 @@ PODS = "10.79.0.0/24"
 SOCKET = "/run/pods/containerd.sock"
 DNS_CACHE_SECONDS = 30
 VOLUMES = 30
+ADMISSION = "admissionregistration.k8s.io/v1beta1"
 
 
 def get(*words: str) -> Any:
     return json.loads(run("kubectl", "get", *words, "--output=json"))
+
+
+def create(home: Path, items: list[object]) -> None:
+    run("kubectl", "create", "--filename", write(home / "items.json", json.dumps({"apiVersion": "v1", "kind": "List", "items": items})))
 
 
 def start_registry(testbed: Testbed, tools: Path) -> None:
@@ -25,7 +30,7 @@ def start_registry(testbed: Testbed, tools: Path) -> None:
     settings = {"version": "0.1", "http": {"addr": f"{HOST}:80"}, "storage": {"filesystem": {"rootdirectory": "/var/lib/registry"}}}
     testbed.spawn(["docker-registry", "serve", str(write(home / "registry.yml", json.dumps(settings)))], home / "registry.log")
 
-    start_docker(testbed, tools, tools / "conda/bin/docker-compose", "--iptables=false", f"--insecure-registry={REGISTRY}")
+    start_docker(testbed, tools, False, "--iptables=false", f"--insecure-registry={REGISTRY}")
     for image in "pause:1", "prom/prometheus:v3.5.0":
         run("docker", "tag", image, f"{REGISTRY}/{image}")
         run("docker", "push", f"{REGISTRY}/{image}")
@@ -76,7 +81,8 @@ def start_control_plane(testbed: Testbed) -> Path:
     flags = f"""--etcd-servers=http://127.0.0.1:2379 --cert-dir=/var/lib/apiserver --token-auth-file={tokens}
         --service-account-issuer=https://{HOST} --service-account-key-file={key} --service-account-signing-key-file={key}
         --service-cluster-ip-range={SERVICES} --advertise-address={HOST} --endpoint-reconciler-type=none
-        --kubelet-preferred-address-types=InternalIP"""
+        --kubelet-preferred-address-types=InternalIP
+        --feature-gates=MutatingAdmissionPolicy=true --runtime-config={ADMISSION}=true"""
     testbed.spawn(["kube-apiserver", *flags.split()], home / "apiserver.log")
     wait_until("the API server is ready", lambda: succeeds("kubectl", "get", "--raw=/readyz"), 180, 1)
 
@@ -145,7 +151,22 @@ def offer_volumes(home: Path) -> None:
         spec = {"storageClassName": "local", "capacity": {"storage": "50Gi"}, "accessModes": ["ReadWriteOnce"], **place}
         items.append({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": path.name}, "spec": spec})
 
-    run("kubectl", "create", "--filename", write(home / "volumes.json", json.dumps({"apiVersion": "v1", "kind": "List", "items": items})))
+    create(home, items)
+
+
+def overcommit_processors(home: Path) -> None:
+    """Five nodes request more than a small machine has."""
+    pods = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
+    patch = '[JSONPatch{op: "replace", path: "/spec/containers/0/resources/requests/cpu", value: "200m"}]'
+    policy = {
+        "matchConstraints": {"resourceRules": [pods]},
+        "matchConditions": [{"name": "node", "expression": 'object.metadata.labels["app"] == "till"'}],
+        "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}],
+    }
+
+    specs = {"MutatingAdmissionPolicy": policy, "MutatingAdmissionPolicyBinding": {"policyName": "small"}}
+    create(home, [{"apiVersion": ADMISSION, "kind": kind, "metadata": {"name": "small"}, "spec": spec} for kind, spec in specs.items()])
 
 
 def start_kubernetes(testbed: Testbed, tools: Path) -> None:
@@ -153,6 +174,7 @@ def start_kubernetes(testbed: Testbed, tools: Path) -> None:
     start_containerd(testbed, tools)
     start_machine(testbed, start_control_plane(testbed))
     offer_volumes(testbed.directory)
+    overcommit_processors(testbed.directory)
 
     wait_until("the machine is ready", lambda: succeeds("kubectl", "wait", "node/drill", "--for=condition=Ready"), 180, 1)
     run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")

@@ -104,6 +104,10 @@ class Drill:
         """The words that run the program as the operator."""
         raise NotImplementedError
 
+    def at_service(self) -> list[str]:
+        """The same, with the nodes that the backup service asks."""
+        raise NotImplementedError
+
     def addresses(self) -> list[str]:
         """What the load balancer knows."""
         raise NotImplementedError
@@ -168,7 +172,7 @@ class Drill:
         # The archive is asynchronous, so only what it has can come back.
         self.load.pause()
         for _ in range(3):
-            run(*self.at_node(), "wait", "archived")
+            run(*self.at_service(), "wait", "archived", "--timeout=10m")
 
         with self.step(what):
             self.do("Restore")
@@ -218,13 +222,15 @@ class Compose(Drill):
     section = "Docker Compose"
     compose = ("docker", "compose", "-f", "deploy/compose.yaml")
 
-    def __init__(self, testbed: Testbed, tools: Path, compose: Path) -> None:
-        engines.start_docker(testbed, tools, compose)
-        print(run("docker", "--version").strip(), "with", run("docker", "compose", "version").strip(), flush=True)
+    def __init__(self, testbed: Testbed, tools: Path, has_compose_5: bool) -> None:
+        engines.start_docker(testbed, tools, has_compose_5)
         super().__init__(testbed)
 
     def at_node(self) -> list[str]:
         return [*self.compose, "exec", "-T", "n2", "till"]
+
+    def at_service(self) -> list[str]:
+        return [*self.compose, "exec", "-T", "backup", "till"]
 
     def addresses(self) -> list[str]:
         return [f"127.0.0.1:{port}" for port in range(8098, 8148, 10)]
@@ -255,6 +261,7 @@ class Compose(Drill):
             require(not found, f"the build has the secrets {found}")
 
     def lose_backup_volume(self) -> None:
+        run(*self.compose, "rm", "--stop", "--force", "backup")
         run("docker", "volume", "rm", "till_backup")
 
 
@@ -269,6 +276,9 @@ class Kubernetes(Drill):
 
     def at_node(self) -> list[str]:
         return ["kubectl", "exec", "till-1", "--", "till"]
+
+    def at_service(self) -> list[str]:
+        return ["kubectl", "exec", "deployment/till-backup", "--", "till"]
 
     def addresses(self) -> list[str]:
         return [self.service]
@@ -379,6 +389,10 @@ class Systemd(Drill):
     def at_node(self) -> list[str]:
         return ["env", "RINGWORK_NODE=https://10.0.0.2:8098", "RINGWORK_CERTIFICATES=deploy/secret", "src/till"]
 
+    def at_service(self) -> list[str]:
+        urls = ",".join(f"https://{address}" for address in self.addresses()[:3])
+        return ["env", f"RINGWORK_NODE={urls}", "RINGWORK_CERTIFICATES=deploy/secret", "src/till"]
+
     def addresses(self) -> list[str]:
         return [f"{address}:8098" for address in self.nodes]
 
@@ -432,8 +446,7 @@ def run_part(part: str, program: Path, tools: Path, directory: Path) -> None:
         elif part == "systemd":
             Systemd(testbed, tools).run()
         else:
-            plugin = tools / "conda/bin/docker-compose" if part == "compose-5" else tools / engines.PLUGINS / "docker-compose"
-            Compose(testbed, tools, plugin).run()
+            Compose(testbed, tools, has_compose_5=part == "compose-5").run()
 
 
 def main() -> None:

@@ -7,6 +7,8 @@
 set -eu
 cd "$(dirname "$0")"
 
+export COMPOSE_IGNORE_ORPHANS=true
+
 fail() { echo "$*" >&2; exit 1; }
 compose() { docker compose -f compose.yaml "$@"; }
 ask() { service="$1"; shift; compose exec -T "$service" @PROGRAM@ "$@" </dev/null; }
@@ -35,7 +37,15 @@ for node in $nodes; do
 done
 
 roll_out
-compose up --detach --no-deps --remove-orphans prometheus
+COMPOSE_IGNORE_ORPHANS=false compose up --detach --no-deps --remove-orphans prometheus
 compose restart prometheus
-compose up --no-deps --wait backup || { show_log backup; fail "The nodes run the release, but the backup service does not work."; }
+
+replace backup
+until reason="$(ask backup wait archived --timeout 10s 2>&1)"; do
+  if is_stopped backup; then
+    show_log backup
+    fail "The nodes run the release, but the backup service does not work."
+  fi
+  keep_waiting "$reason"
+done
 echo "All nodes and the backup service run the release."
