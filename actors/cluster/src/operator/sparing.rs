@@ -7,6 +7,8 @@ use crate::context::node_core::NodeCore;
 use crate::context::stability::admitted;
 use crate::context::troubles::{self, Effect};
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::NodeId;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// What is known of another admitted member.
@@ -42,7 +44,7 @@ pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
             None if is_up && condition::is_of_earlier_release(node, member) => Other::Up,
             None => Other::Absent,
         };
-        (view.name(member), other)
+        (member, view.name(member), other)
     }));
 
     let obstacle = judge(&others, is_deleted);
@@ -51,14 +53,33 @@ pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
     obstacle
 }
 
-fn judge(others: &[(Arc<str>, Other)], is_deleted: bool) -> Option<String> {
+/// Two other members that would lose each other, because only this node can carry their tunnel. Pods that were replaced
+/// in a row need one for as long as their old addresses are cached.
+fn needs_as_relay(others: &[(NodeId, Arc<str>, Other)]) -> Option<String> {
+    let mut tunnels = BTreeSet::new();
+    for (member, _, other) in others {
+        if let Other::Answered(condition) = other {
+            tunnels.extend(condition.tunnelled.iter().flat_map(|end| [(*member, *end), (*end, *member)]));
+        }
+    }
+
+    let reaches = |relay: NodeId, end: NodeId| relay != end && !tunnels.contains(&(relay, end));
+    let name_of = |end: NodeId| others.iter().find(|(member, ..)| *member == end).map(|(_, name, _)| name);
+    tunnels.iter().find_map(|&(one, other)| {
+        let (one_name, other_name) = (name_of(one)?, name_of(other)?);
+        let has_relay = others.iter().any(|(relay, ..)| reaches(*relay, one) && reaches(*relay, other));
+        (!has_relay).then(|| format!("{one_name} and {other_name} reach each other only through this node"))
+    })
+}
+
+fn judge(others: &[(NodeId, Arc<str>, Other)], is_deleted: bool) -> Option<String> {
     // Such as when a release is uninstalled. The nodes must not wait for each other then.
-    let mut running = others.iter().filter(|(_, other)| !matches!(other, Other::Absent)).peekable();
+    let mut running = others.iter().filter(|(.., other)| !matches!(other, Other::Absent)).peekable();
     let is_shut_down = is_deleted
         && running.peek().is_some()
-        && running.all(|(_, other)| matches!(other, Other::Answered(it) if it.stop_intent.is_some()));
+        && running.all(|(.., other)| matches!(other, Other::Answered(it) if it.stop_intent.is_some()));
 
-    let obstacle_of = |(name, other): &(Arc<str>, Other)| match other {
+    let obstacle_of = |(_, name, other): &(NodeId, Arc<str>, Other)| match other {
         Other::Absent => Some(format!("{name} is down, or does not answer")),
         Other::Up => None,
         Other::Answered(condition) if condition.stop_intent == Some(Intent::Goes) => {
@@ -70,13 +91,15 @@ fn judge(others: &[(Arc<str>, Other)], is_deleted: bool) -> Option<String> {
             trouble.map(|it| &it.text).or(of_release).map(|why| format!("at {name}, {why}"))
         }
     };
-    others.iter().find_map(obstacle_of).filter(|_| !is_shut_down)
+    others.iter().find_map(obstacle_of).or_else(|| needs_as_relay(others)).filter(|_| !is_shut_down)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::context::troubles::{Part, Trouble};
+
+    const THIS_NODE: u8 = 9;
 
     fn answered(stop_intent: Option<Intent>, effect: Option<Effect>) -> Other {
         let trouble = effect.map(|effect| Trouble { part: Part::Node, effect, text: "a trouble".to_owned() });
@@ -85,11 +108,21 @@ mod tests {
         )
     }
 
+    fn named(others: Vec<Other>) -> Vec<(NodeId, Arc<str>, Other)> {
+        (0..)
+            .zip(others)
+            .map(|(number, it)| (NodeId([number; 16]), format!("n{number}").into(), it))
+            .collect()
+    }
+
     #[test]
     fn a_node_waits_for_all_others_unless_they_all_stop() {
         let well = || answered(None, None);
         let waits = || answered(Some(Intent::Waits), None);
         let goes = || answered(Some(Intent::Goes), None);
+        let tunnels_to = |end| {
+            Other::Answered(Condition { tunnelled: vec![NodeId([end; 16])], ..Condition::default() }.into())
+        };
 
         for (others, expected) in [
             (vec![], None),
@@ -100,12 +133,14 @@ mod tests {
             (vec![well(), answered(None, Some(Effect::CatchingUp))], Some("at n1, a trouble")),
             (vec![Other::Absent, well()], Some("n0 is down, or does not answer")),
             (vec![Other::Absent, Other::Absent], Some("n0 is down, or does not answer")),
+            (vec![well(), tunnels_to(0)], Some("n0 and n1 reach each other only through this node")),
+            (vec![well(), tunnels_to(0), well()], None),
+            (vec![well(), tunnels_to(THIS_NODE)], None),
             (vec![goes(), waits()], None),
             (vec![Other::Absent, waits()], None),
         ] {
-            let named = others.into_iter().enumerate().map(|(number, it)| (format!("n{number}").into(), it));
-            assert_eq!(judge(&Vec::from_iter(named), true).as_deref(), expected);
+            assert_eq!(judge(&named(others), true).as_deref(), expected);
         }
-        assert!(judge(&[("n0".into(), Other::Absent), ("n1".into(), waits())], false).is_some());
+        assert!(judge(&named(vec![Other::Absent, waits()]), false).is_some());
     }
 }
