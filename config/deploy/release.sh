@@ -7,6 +7,8 @@
 set -eu
 cd "$(dirname "$0")"
 
+export COMPOSE_IGNORE_ORPHANS=true
+
 fail() { echo "$*" >&2; exit 1; }
 compose() { docker compose -f compose.yaml "$@"; }
 ask() { service="$1"; shift; compose exec -T "$service" ringwork "$@" </dev/null; }
@@ -41,32 +43,67 @@ await() {
   until reason="$(ask "$1" wait "$2" --timeout 5s 2>&1)"; do keep_waiting "$reason"; done
 }
 
+# is_spared NODE sets `reason`. A program that does not know the condition ends with code 2.
+is_spared() {
+  reason="$(ask "$1" wait spared --or-dead --timeout 15s 2>&1)" || { [ $? = 2 ] && reason="$(ask "$1" wait safe --timeout 15s 2>&1)"; }
+}
+
+take_turn() {
+  echo "replacing $1"
+  replace "$1"
+  left="$(for other in $left; do [ "$other" = "$1" ] || echo "$other"; done)"
+}
+
 # Replaces the nodes that do not run, or else one that the cluster can spare. A broken node can always be spared.
 replace_next() {
   next=
   for node in $left; do
-    if [ -n "${WITHOUT_WAITING:-}" ] || is_stopped "$node"; then next="$next $node"; fi
+    if is_stopped "$node"; then next="$next $node"; fi
   done
   for node in $left; do
     if [ -z "$next" ]; then
-      if reason="$(ask "$node" wait spared --timeout 15s 2>&1)"; then next=" $node"; else keep_waiting "$node: ${reason#error: }"; fi
+      if is_spared "$node"; then next=" $node"; else keep_waiting "$node: ${reason#error: }"; fi
     fi
   done
 
-  for node in $next; do
-    echo "replacing $node"
-    replace "$node"
-    replaced="$replaced $node"
-    left="$(for other in $left; do [ "$other" = "$node" ] || echo "$other"; done)"
-  done
+  for node in $next; do take_turn "$node"; done
+  replaced="$replaced $next"
   for node in $next; do await "$node" ready; done
+}
+
+# Only the crash of a node that had been running ends this. Each gets a minute to serve.
+replace_without_waiting() {
+  for node in $nodes; do
+    if is_stopped "$node"; then take_turn "$node"; fi
+  done
+
+  for node in $left; do
+    take_turn "$node"
+    replaced="$replaced $node"
+    for _ in 1 2 3 4 5 6 7 8 9 10; do
+      if reason="$(ask "$node" wait ready --timeout 5s 2>&1)"; then break; else keep_waiting "$reason"; fi
+    done
+  done
+
+  replaced="$nodes"
+  for node in $nodes; do await "$node" ready; done
 }
 
 roll_out() {
   left="$nodes"
-  while [ -n "$left" ]; do replace_next; done
-  for node in $nodes; do await "$node" settled; done
-  await "$node" safe
+  if [ -n "${WITHOUT_WAITING:-}" ]; then
+    replace_without_waiting
+  else
+    while [ -n "$left" ]; do replace_next; done
+    for node in $nodes; do await "$node" settled; done
+    await "$node" safe
+  fi
+}
+
+# report_success ANSWER repeats the warning of 'wait archived', which says that the cluster waits for its restore.
+report_success() {
+  echo "All nodes and the backup service run the release."
+  echo "$1" | grep '^warning: ' >&2 || true
 }
 
 services="$(compose config --services)"
@@ -79,13 +116,28 @@ for container in $(compose ps --format '{{.Service}}={{.ID}}' | grep '^n[0-9]*='
   fi
 done
 
+# Without it, a cluster that still waits for its restore would serve although it is empty.
+for container in $(compose ps --all --quiet); do
+  if docker inspect --format '{{json .Config.Env}}' "$container" | grep -q '"RINGWORK__CLUSTER__AWAIT_RESTORE=true"'; then
+    export RINGWORK__CLUSTER__AWAIT_RESTORE="${RINGWORK__CLUSTER__AWAIT_RESTORE:-true}"
+  fi
+done
+
 compose build
 for node in $nodes; do
   compose run --rm --no-deps -T "$node" config check </dev/null || fail "The settings of $node are wrong. No node was stopped."
 done
 
 roll_out
-compose up --detach --no-deps --remove-orphans prometheus
+COMPOSE_IGNORE_ORPHANS=false compose up --detach --no-deps --remove-orphans prometheus
 compose restart prometheus
-compose up --no-deps --wait backup || { show_log backup; fail "The nodes run the release, but the backup service does not work."; }
-echo "All nodes and the backup service run the release."
+
+replace backup
+until reason="$(ask backup wait archived --timeout 10s 2>&1)"; do
+  if is_stopped backup; then
+    show_log backup
+    fail "The nodes run the release, but the backup service does not work."
+  fi
+  keep_waiting "$reason"
+done
+report_success "$reason"

@@ -70,9 +70,9 @@ def image(deploy: Path, name: str) -> None:
 
 
 def chart(deploy: Path, name: str) -> None:
-    def render(*values: str) -> subprocess.CompletedProcess[str]:
+    def render(*values: str, release: str = "test") -> subprocess.CompletedProcess[str]:
         flags = [f"--set={value}" for value in values]
-        command = ["helm", "template", "test", str(deploy / "chart"), "--kube-version=1.34.0", *flags]
+        command = ["helm", "template", release, str(deploy / "chart"), "--kube-version=1.34.0", *flags]
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     volume = f"/var/lib/{name}"
@@ -98,6 +98,9 @@ def chart(deploy: Path, name: str) -> None:
         rendered = render(*values)
         require(not rendered.returncode, f"the chart refuses {values}: {rendered.stderr}")
         return sorted(re.findall(r"^kind: (\w+)", it, re.MULTILINE)[0] for it in rendered.stdout.split("\n---") if text in it)
+
+    for release in "1shop", "my.shop", "a" * 53:
+        require("the name of the release" in render(release=release).stderr, f"the chart accepts the name {release}")
 
     ingress = "ingress.host=shop.example"
     require("ingress.tlsSecret" in render(ingress).stderr, "an ingress without TLS is accepted")

@@ -85,9 +85,9 @@ def download(suite: str, directory: Path, words: Sequence[str], installed: Path 
     return sorted((directory / "archives").glob("*.deb"))
 
 
-def offer_prometheus(root: Path, directory: Path) -> None:
+def offer_packages(root: Path, directory: Path) -> None:
     """Gives a machine a mirror of its own, of which apt has no lists yet."""
-    words = ["install", "--yes", "--download-only", "--no-install-recommends", "prometheus"]
+    words = ["install", "--yes", "--download-only", "--no-install-recommends", "prometheus", "ca-certificates"]
     mirror = root / "srv/mirror"
     mirror.mkdir(parents=True, exist_ok=True)
 
@@ -128,7 +128,7 @@ def install(tools: Path) -> None:
             for path in ("var/cache/apt", "usr/share/doc", "usr/share/locale"):
                 shutil.rmtree(tools / root / path)
         shutil.rmtree(tools / "image/var/lib/apt/lists")
-        offer_prometheus(tools / "machine", tools / "mirror")
+        offer_packages(tools / "machine", tools / "mirror")
         (tools / "complete").touch()
 
 
@@ -161,6 +161,7 @@ def isolate(tools: Path, directory: Path, words: Sequence[str]) -> int:
     namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--kill-child", "--mount-proc"]
     command = in_cgroups(groups, "unshare", *namespaces, "tini-static", "--", *words)
 
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, interrupt)
     process = subprocess.Popen(command, env={"PATH": path, "HOME": str(directory), "LANG": "C.UTF-8"})
     try:

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -137,6 +137,17 @@ class Drill:
     def lose_backup_volume(self) -> None:
         raise NotImplementedError
 
+    def lose_nodes(self) -> None:
+        """Unless this does something, the page's first commands destroy them."""
+
+    def restore_with_a_detour(self) -> None:
+        """An attempt that comes before the right one must not open the empty cluster, or hide that it is closed."""
+        *first, last = self.commands("Restore")
+        self.type(*first)
+        self.do("Release")
+        require("the cluster waits for its restore" in self.output(), f"the release has not warned: {self.output()}")
+        self.type(last)
+
     def ask(self, *words: str) -> Any:
         return json.loads(run(*self.at_node(), *words, "--json"))
 
@@ -168,14 +179,16 @@ class Drill:
         writes = self.load.check_writes()
         print(f"{self.section}, {what}: {seconds:.0f} s; none of {calls} calls failed; all {writes} writes are there", flush=True)
 
-    def restore(self, what: str) -> None:
+    def restore(self, what: str, *actions: Callable[[], None]) -> None:
         # The archive is asynchronous, so only what it has can come back.
         self.load.pause()
         for _ in range(3):
             run(*self.at_service(), "wait", "archived", "--timeout=10m")
 
+        self.lose_nodes()
         with self.step(what):
-            self.do("Restore")
+            for action in actions:
+                action()
             self.load.resume()
             self.check()
 
@@ -202,14 +215,13 @@ class Drill:
         with self.step("a second shrink"):
             self.shrink_again()
         self.own_steps()
-        self.restore("the loss of all nodes' volumes, and the restore")
+        self.restore("the loss of all nodes' volumes, and the restore", lambda: self.do("Restore"))
 
         Server(self.testbed, "garage", f"{HOST}:3900")
         with self.step("the archive moves to S3"):
             self.do("Move the archive")
             self.check()
-        self.lose_backup_volume()
-        self.restore("the loss of all volumes, and the restore from S3")
+        self.restore("the loss of all volumes, and the restore from S3", self.lose_backup_volume, self.restore_with_a_detour)
 
 
 def release_in(*words: str) -> int:
@@ -254,6 +266,11 @@ class Compose(Drill):
             self.fail_to("Release", "No node was stopped")
             file.write_text(text)
 
+        with self.step("a broken release without waiting"):
+            self.type("export WITHOUT_WAITING=yes")
+            self.release_broken_code()
+            self.type("export WITHOUT_WAITING=")
+
         with self.step("a second secret"):
             run("src/till", "deploy", "compose", "--out", "second")
             run("docker", "build", "--file=second/Dockerfile", "--target=build", "--tag=sources", ".")
@@ -284,14 +301,16 @@ class Kubernetes(Drill):
         return [self.service]
 
     def do(self, task: str) -> None:
-        commands = self.commands(task)
-        # The page tells the reader to give a new installation the earlier values.
-        if task == "Restore":
-            values = json.loads(run("helm", "get", "values", "till", "--output=json"))
-            earlier = engines.write(self.testbed.directory / "values.json", json.dumps(values))
-            commands = [f"{it} --values {earlier}" if it.startswith("helm install") else it for it in commands]
+        super().do(task)
+        self.service = kubelet.get("service", "till")["spec"]["clusterIP"] + ":8098"
 
-        self.type(*commands)
+    def restore_with_a_detour(self) -> None:
+        *first, install, _ = self.commands("Restore")
+        self.type(*first)
+        is_installed = self.attempt(f"{install} --set 'restore.options={{--at=2001-01-01T00:00:00Z}}'")
+        require(not is_installed, "a restore to a time before the archive has succeeded")
+
+        self.type(f"{self.commands('Release')[-1]} --set restore.options=null")
         self.service = kubelet.get("service", "till")["spec"]["clusterIP"] + ":8098"
 
     def pods(self, selector: str = "app=till") -> dict[str, Any]:
@@ -328,11 +347,20 @@ class Kubernetes(Drill):
         self.set_source(good)
         self.do("Roll back")
 
+    def await_pending(self, name: str) -> None:
+        wait_until(f"{name} is down", lambda: self.pods().get(name, {}).get("status", {}).get("phase") == "Pending", STEP_SECONDS, 1)
+
+    def take_volume_away(self, number: int) -> Path:
+        """Deletes a pod, whose successor cannot start until the returned directory has its name again."""
+        volume = Path("/var/lib/volumes") / str(kubelet.get("pvc", f"data-till-{number}")["spec"]["volumeName"])
+        away = volume.rename(volume.with_suffix(".away"))
+        run("kubectl", "delete", "pod", f"till-{number}", "--wait=false")
+        return away
+
     def release_with_a_node_down(self) -> None:
         with self.step("a release while a node is down"):
-            volume = Path("/var/lib/volumes") / kubelet.get("pvc", "data-till-0")["spec"]["volumeName"]
-            away = volume.rename(volume.with_suffix(".away"))
-            run("kubectl", "delete", "pod", "till-0")
+            away = self.take_volume_away(0)
+            self.await_pending("till-0")
 
             others = self.processes("till-1", "till-2")
             self.change_code()
@@ -340,7 +368,7 @@ class Kubernetes(Drill):
             time.sleep(HELD_SECONDS)
             require(upgrade.poll() is None and self.processes("till-1", "till-2") == others, "a second node was stopped")
 
-            away.rename(volume)
+            away.rename(away.with_suffix(""))
             require(upgrade.wait(STEP_SECONDS) == 0, f"the release has failed: {self.output()}")
 
     def shrink_again(self) -> None:
@@ -372,7 +400,14 @@ class Kubernetes(Drill):
             run(*self.at_node(), "wait", "settled", "--timeout=10m")
 
     def lose_backup_volume(self) -> None:
-        run("kubectl", "delete", "pvc", "till-backup")
+        run("kubectl", "delete", "job/till-restore", "pvc/till-backup")
+
+    def lose_nodes(self) -> None:
+        """The last node stays, and cannot be spared."""
+        for number in 0, 1:
+            self.take_volume_away(number)
+            run("kubectl", "exec", f"till-{number}", "--", "sh", "-c", "kill 1")
+            self.await_pending(f"till-{number}")
 
 
 class Systemd(Drill):

@@ -41,7 +41,7 @@ zoneLabel: topology.kubernetes.io/zone
 nodeSelector: {}
 tolerations: []
 
-# A stopping pod serves for so long, until all proxies have removed it.
+# A stopping pod serves for so long, until all proxies have removed it. It takes at least 5 s, so that the others see it go.
 stopDelaySeconds: 10
 # Before that, a deleted pod waits for up to this time until the cluster can spare it.
 spareTimeoutSeconds: 86400

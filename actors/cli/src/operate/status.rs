@@ -110,6 +110,9 @@ pub(crate) struct WaitCommand {
     /// With 'spared', for the hook of a pod: the node stops in any case. If all nodes that run say so, none waits.
     #[arg(long)]
     deleted: bool,
+    /// With 'spared': also pass if the node is on this machine and has not answered for 10 s. --deleted implies it.
+    #[arg(long)]
+    or_dead: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -233,15 +236,24 @@ pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<()
         WaitFor::Ready => Goal::Ready,
         WaitFor::Settled => Goal::Settled,
     };
-    wait_for(WaitCommand { until, timeout: arguments.timeout, deleted: false, node: arguments.node }, output)
-        .await
+    wait_for(
+        WaitCommand {
+            until,
+            timeout: arguments.timeout,
+            deleted: false,
+            or_dead: false,
+            node: arguments.node,
+        },
+        output,
+    )
+    .await
 }
 
 /// Runs `ringwork wait`.
 pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> Result<(), CliError> {
     let what = arguments.until;
-    if arguments.deleted && !matches!(what, Goal::Spared) {
-        return Err(CliError::Usage("--deleted is only for 'wait spared'".to_owned()));
+    if (arguments.deleted || arguments.or_dead) && !matches!(what, Goal::Spared) {
+        return Err(CliError::Usage("--deleted and --or-dead are only for 'wait spared'".to_owned()));
     }
 
     let answer_timeout =
@@ -298,7 +310,8 @@ async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut St
     let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
     let mut progress = Progress::new();
     let clock = Clock::system();
-    let (mut sparing, mut archiving) = (Sparing::new(arguments.deleted), Archiving::default());
+    let (mut sparing, mut archiving) =
+        (Sparing::new(arguments.deleted, arguments.or_dead), Archiving::default());
     let with_warning = |warning| Reached { down: Vec::new(), warning };
 
     let mut turn = 0;

@@ -1,4 +1,7 @@
 {{- $name := .Release.Name }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,51}$" $name) }}
+{{- fail "the name of the release must begin with a letter, and have at most 52 lower-case letters, digits and hyphens" }}
+{{- end }}
 {{- if lt (int .Values.replicas) (int .Values.expectedNodes) }}
 {{- fail "replicas must not be below expectedNodes" }}
 {{- end }}
@@ -20,7 +23,8 @@
 {{- range dig "spec" "volumeClaimTemplates" list $present }}
 {{- $firstSize = .spec.resources.requests.storage }}
 {{- end }}
-{{- $stopSeconds := add 110 .Values.stopDelaySeconds }}
+{{- $drainSeconds := max 5 .Values.stopDelaySeconds }}
+{{- $stopSeconds := add 110 $drainSeconds }}
 {{- $spareSeconds := .Values.spareTimeoutSeconds | default 86400 | int }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -61,7 +65,7 @@ spec:
             - {name: RINGWORK__NODE__NAME, value: "$(POD)"}
             - {name: RINGWORK__NODE__DATA_DIR, value: /var/lib/ringwork/data}
             - {name: RINGWORK__HTTP__ADDRESS, value: "0.0.0.0:8098"}
-            - {name: RINGWORK__HTTP__DRAIN_DELAY, value: "{{ .Values.stopDelaySeconds }}s"}
+            - {name: RINGWORK__HTTP__DRAIN_DELAY, value: "{{ $drainSeconds }}s"}
             {{- if (.Values.restore).enabled }}
             - {name: RINGWORK__CLUSTER__AWAIT_RESTORE, value: "true"}
             {{- end }}
@@ -135,7 +139,7 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ $firstSize }}}
-{{- if ne $firstSize .Values.storage.size }}
+{{- if ne (include "bytes" $firstSize) (include "bytes" .Values.storage.size) }}
 {{- range until (int .Values.replicas) }}
 ---
 apiVersion: v1

@@ -1,12 +1,14 @@
 {{- if (.Values.restore).enabled }}
 {{- $name := .Release.Name }}
-# It runs only at the installation, so later upgrades can keep the value.
+{{- $earlier := lookup "batch/v1" "Job" .Release.Namespace (printf "%s-restore" $name) | default dict }}
+{{- $hasFailed := and $earlier (not (dig "status" "succeeded" 0 $earlier)) }}
+# An upgrade runs it only if it has failed, so the value can stay.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-restore
   annotations:
-    helm.sh/hook: post-install
+    helm.sh/hook: post-install{{ if $hasFailed }},post-upgrade{{ end }}
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   backoffLimit: 3

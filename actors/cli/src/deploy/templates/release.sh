@@ -31,6 +31,13 @@ for container in $(compose ps --format '{{.Service}}={{.ID}}' | grep '^n[0-9]*='
   fi
 done
 
+# Without it, a cluster that still waits for its restore would serve although it is empty.
+for container in $(compose ps --all --quiet); do
+  if docker inspect --format '{{json .Config.Env}}' "$container" | grep -q '"RINGWORK__CLUSTER__AWAIT_RESTORE=true"'; then
+    export RINGWORK__CLUSTER__AWAIT_RESTORE="${RINGWORK__CLUSTER__AWAIT_RESTORE:-true}"
+  fi
+done
+
 compose build
 for node in $nodes; do
   compose run --rm --no-deps -T "$node" config check </dev/null || fail "The settings of $node are wrong. No node was stopped."
@@ -48,4 +55,4 @@ until reason="$(ask backup wait archived --timeout 10s 2>&1)"; do
   fi
   keep_waiting "$reason"
 done
-echo "All nodes and the backup service run the release."
+report_success "$reason"

@@ -17,12 +17,14 @@ const HUNG_AFTER: Duration = Duration::from_secs(3);
 /// The state of `wait spared`.
 pub(super) struct Sparing {
     is_deleted: bool,
+    /// Without it, a mistyped port would pass for a dead node.
+    accepts_dead: bool,
     silent_since: Option<Moment>,
 }
 
 impl Sparing {
-    pub(super) fn new(is_deleted: bool) -> Self {
-        Self { is_deleted, silent_since: None }
+    pub(super) fn new(is_deleted: bool, or_dead: bool) -> Self {
+        Self { is_deleted, accepts_dead: is_deleted || or_dead, silent_since: None }
     }
 
     /// Returns a warning if the node itself could not tell.
@@ -34,6 +36,7 @@ impl Sparing {
         let asked_at = clock.moment();
         let answer = client.post(SPARE_PATH, Some(&json!({ "is_deleted": self.is_deleted }))).await;
         if let Err(CliError::Failed(why)) = &answer
+            && self.accepts_dead
             && is_dead(client, clock.moment().saturating_sub(asked_at)).await
         {
             let has_waited = clock.moment() >= *self.silent_since.get_or_insert(asked_at) + SILENT_FOR;

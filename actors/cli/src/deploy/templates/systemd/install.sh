@@ -4,7 +4,8 @@
 #   @OUT@/systemd/install.sh target/@PROFILE@/@PROGRAM@
 #
 # It waits for up to TIMEOUT_SECONDS. With WITHOUT_WAITING=yes, it also stops nodes that the cluster cannot spare.
-# To replace a lost cluster, run it with RINGWORK__CLUSTER__AWAIT_RESTORE=true; see docs/disaster-recovery.md.
+# To replace a lost cluster, run it with RINGWORK__CLUSTER__AWAIT_RESTORE=true, which lasts until you say false; see
+# docs/disaster-recovery.md.
 # shellcheck disable=SC2029 # the arguments of ssh are meant to be expanded here
 set -eu
 program="$(realpath "${1:?name the program to install}")"
@@ -29,6 +30,11 @@ put() {
 start() {
   put "$1" "$2.service" "/etc/systemd/system/$2.service" 644
   ssh -n "$1" "sudo systemctl daemon-reload && sudo systemctl --quiet enable $2 && sudo systemctl restart $2"
+}
+
+# add_package NAME installs it on the machine for operations.
+add_package() {
+  ssh -n "$operations" "sudo apt-get update -qq && sudo DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends $1"
 }
 
 # ask HOST WORDS... runs a command of the new program at that machine's node.
@@ -86,13 +92,16 @@ for file in authority.pem monitor-token backup-token; do
   esac
 done
 put "$operations" ../secret-s3.env /etc/@NAME@/s3.env 600 #?s3
+ssh -n "$operations" "[ -s /etc/ssl/certs/ca-certificates.crt ] || [ ! -x /usr/bin/apt-get ]" || add_package ca-certificates #?s3
 start "$operations" @NAME@-backup
 
 put "$operations" prometheus.yml /etc/@NAME@/prometheus.yml 644
 put "$operations" alerts.yml /etc/@NAME@/alerts.yml 644
-# The package's own service would listen on all addresses, without a login.
-ssh -n "$operations" "[ -x /usr/bin/prometheus ] || { sudo systemctl mask prometheus && sudo apt-get update -qq &&
-  sudo DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends prometheus; }"
+if ! ssh -n "$operations" "[ -x /usr/bin/prometheus ]"; then
+  # The package's own service would listen on all addresses, without a login.
+  ssh -n "$operations" "sudo systemctl mask prometheus"
+  add_package prometheus
+fi
 start "$operations" @NAME@-prometheus
 
 until reason="$(ask "${nodes%% *}" wait archived --timeout 10s --node "@URLS@" 2>&1)"; do
@@ -106,4 +115,4 @@ if is_stopped "$operations" @NAME@-prometheus; then
   show_log "$operations" @NAME@-prometheus
   fail "The nodes run the release, but Prometheus does not."
 fi
-echo "All nodes and the backup service run the release."
+report_success "$reason"

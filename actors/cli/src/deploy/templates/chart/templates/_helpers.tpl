@@ -17,6 +17,13 @@
 {{- end }}
 {{- end }}
 
+{{/* The number of bytes in a quantity. Kubernetes stores 1.5Gi as 1536Mi. */}}
+{{- define "bytes" }}
+{{- $units := dict "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 }}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) }}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit | default 1) | ceil | int64 }}
+{{- end }}
+
 {{/* Not empty if the backups go to a bucket. Otherwise they need a volume. */}}
 {{- define "backupIsInS3" }}{{ if hasPrefix "s3://" (.Values.backup.target | default "" | trim | lower) }}true{{ end }}{{ end }}
 
