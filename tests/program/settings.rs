@@ -76,6 +76,7 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
     // These are younger than the released struct, and so have no field.
     for key in [
         "node.memory_bytes_max",
+        "http.drain_delay",
         "http.streams_max",
         "runtime.blocking_timeout",
         "store.free_bytes_min",

@@ -80,19 +80,32 @@ fn a_cluster_forms_heals_and_shrinks_without_plans_and_commits() {
     assert!(refused.contains("too few nodes would remain for 3 copies"), "{refused}");
     let misspelt = printed(&third, &["cluster", "keep", "n1", "n2", "n3", "m4"]);
     assert!(misspelt.contains("m4 is no member, and n4 would leave"), "{misspelt}");
-    assert!(third.run(&["cluster", "keep", "n1", "n2", "n3", "--timeout", "90s"]).status.success());
+    // The command is run at the node that leaves.
+    let kept = fourth.run(&["cluster", "keep", "n1", "n2", "n3", "--timeout", "90s"]);
+    assert!(kept.status.success(), "{kept:?}");
     assert_eq!(fourth.wait().and_then(|status| status.code()), Some(0));
     assert_eq!(texts(second.address, "ann", "").unwrap(), ["hello"]);
 
     let fourth = launch(4).spawn();
     wait_for_line(&fourth, "n4 is in cluster.excluded");
     assert_eq!(std::fs::read_dir(launch(4).data().join("removed")).unwrap().count(), 1);
+    wait_until("doctor names it", || printed(&first, &["doctor"]).contains("n4 asks to join"));
 
     let checklist = printed(&first, &["doctor", "--production"]);
     for problem in ["no login is needed at n1, n2, n3", "no backup has finished", "the metrics of n2, n3 in"]
     {
         assert!(checklist.contains(problem), "{checklist}");
     }
+
+    // No node is admitted while a member is down, and none is in service before that.
+    third.kill();
+    assert!(first.run(&["unset", "cluster.excluded"]).status.success());
+    wait_until("it has joined", || {
+        printed(&first, &["wait", "settled", "--timeout", "2s"]).contains("n4 waits")
+    });
+    wait_until("its probe says why", || {
+        fourth.ask("GET", "/health/safe", "").body.contains("to be admitted")
+    });
 }
 
 #[test]

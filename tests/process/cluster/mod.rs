@@ -16,6 +16,7 @@ mod losses;
 mod namespaces;
 mod new_owners;
 mod objects;
+mod planned_stops;
 mod quorums;
 mod replacement;
 mod safety;
