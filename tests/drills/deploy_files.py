@@ -99,6 +99,7 @@ def chart(deploy: Path, name: str) -> None:
         require(not rendered.returncode, f"the chart refuses {values}: {rendered.stderr}")
         return sorted(re.findall(r"^kind: (\w+)", it, re.MULTILINE)[0] for it in rendered.stdout.split("\n---") if text in it)
 
+    require("stopDelaySeconds" in render(r"settings.http\.drain_delay=30s").stderr, "a variable is set twice")
     for release in "1shop", "my.shop", "a" * 53:
         require("the name of the release" in render(release=release).stderr, f"the chart accepts the name {release}")
 

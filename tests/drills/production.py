@@ -459,6 +459,11 @@ class Systemd(Drill):
             self.fail_to("Release", "No node was stopped")
             file.write_text(text)
 
+        with self.step("a node that does not listen on loopback"):
+            text = file.read_text()
+            file.write_text(text.replace("0.0.0.0:8098", "10.0.0.2:8098"))
+            self.do("Release")
+
         with self.step("a second cluster with the same machine for operations"):
             for host in self.nodes[3:]:
                 run("ssh", host, "sudo rm -r /etc/till/secret")

@@ -15,7 +15,7 @@ from nodes import Connection, require, wait_until
 # Whether each client keeps its connection. Those that do use it until the node closes it, whatever the balancer knows.
 CLIENTS = [True, True, True, True, False, False]
 KEYS = 200
-PAUSE_SECONDS = 0.2
+PAUSE_SECONDS = 0.3
 PROBE_SECONDS = 2
 CALL_SECONDS = 30
 

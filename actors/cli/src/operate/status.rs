@@ -311,7 +311,7 @@ async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut St
     let mut progress = Progress::new();
     let clock = Clock::system();
     let (mut sparing, mut archiving) =
-        (Sparing::new(arguments.deleted, arguments.or_dead), Archiving::default());
+        (Sparing::new(arguments.deleted, arguments.or_dead), Archiving::new(clock.moment()));
     let with_warning = |warning| Reached { down: Vec::new(), warning };
 
     let mut turn = 0;
@@ -323,7 +323,7 @@ async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut St
             Goal::Settled => check_settled(client).await.map(|down| Reached { down, warning: None }),
             Goal::Safe => check_safe(client).await.map(with_warning),
             Goal::Spared => sparing.check(client, &clock).await.map(with_warning),
-            Goal::Archived => archiving.check(client).await.map(with_warning),
+            Goal::Archived => archiving.check(client, clock.moment()).await.map(with_warning),
         };
         match checked {
             Ok(reached) => return reached,

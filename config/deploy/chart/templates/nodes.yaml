@@ -5,8 +5,13 @@
 {{- if lt (int .Values.replicas) (int .Values.expectedNodes) }}
 {{- fail "replicas must not be below expectedNodes" }}
 {{- end }}
+{{- $hasOwnDirectory := false }}
 {{- range $key, $value := .Values.settings }}
+{{- if eq ($key | replace "." "__" | upper) "HTTP__DRAIN_DELAY" }}
+{{- fail "set stopDelaySeconds in place of settings.http.drain_delay" }}
+{{- end }}
 {{- if eq ($key | replace "." "__" | upper) "NODE__DATA_DIR" }}
+{{- $hasOwnDirectory = true }}
 {{- include "requireOnVolume" (list "settings.node.data_dir" $value) }}
 {{- end }}
 {{- end }}
@@ -63,7 +68,9 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['{{ .Values.zoneLabel }}']"}
             - {name: RINGWORK__NODE__NAME, value: "$(POD)"}
+            {{- if not $hasOwnDirectory }}
             - {name: RINGWORK__NODE__DATA_DIR, value: /var/lib/ringwork/data}
+            {{- end }}
             - {name: RINGWORK__HTTP__ADDRESS, value: "0.0.0.0:8098"}
             - {name: RINGWORK__HTTP__DRAIN_DELAY, value: "{{ $drainSeconds }}s"}
             {{- if (.Values.restore).enabled }}

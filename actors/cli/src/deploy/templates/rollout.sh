@@ -2,6 +2,8 @@ deadline=$(($(date +%s) + ${TIMEOUT_SECONDS:-3600}))
 replaced=
 shown=
 
+show_warning() { echo "$1" | grep '^warning: ' >&2 || true; }
+
 # keep_waiting REASON gives up if a new node has crashed, or the time is over.
 keep_waiting() {
   for new in $replaced; do
@@ -41,7 +43,12 @@ replace_next() {
   done
   for node in $left; do
     if [ -z "$next" ]; then
-      if is_spared "$node"; then next=" $node"; else keep_waiting "$node: ${reason#error: }"; fi
+      if is_spared "$node"; then
+        next=" $node"
+        show_warning "$reason"
+      else
+        keep_waiting "$node: ${reason#error: }"
+      fi
     fi
   done
 
@@ -79,8 +86,8 @@ roll_out() {
   fi
 }
 
-# report_success ANSWER repeats the warning of 'wait archived', which says that the cluster waits for its restore.
+# report_success ANSWER repeats the warning of 'wait archived', such as that the cluster waits for its restore.
 report_success() {
   echo "All nodes and the backup service run the release."
-  echo "$1" | grep '^warning: ' >&2 || true
+  show_warning "$1"
 }

@@ -13,6 +13,8 @@ use tokio::net::TcpStream;
 const SILENT_FOR: Duration = Duration::from_secs(10);
 /// A request that fails so late has timed out.
 const HUNG_AFTER: Duration = Duration::from_secs(3);
+/// The question goes to all groups of entities, so it is rare.
+const STANDBY_ASKED_EVERY: Duration = Duration::from_secs(4);
 
 /// The state of `wait spared`.
 pub(super) struct Sparing {
@@ -61,13 +63,20 @@ async fn is_dead(client: &NodeClient, waited: Duration) -> bool {
     waited >= HUNG_AFTER || TcpStream::connect((url.host.as_str(), url.port)).await.is_err()
 }
 
-/// The state of `wait archived`: the last time in the archive, as each node has first reported it.
-#[derive(Default)]
-pub(super) struct Archiving(BTreeMap<String, u64>);
+/// The state of `wait archived`.
+pub(super) struct Archiving {
+    /// The last time in the archive, as each node has first reported it.
+    first_ms: BTreeMap<String, u64>,
+    standby_asked_at: Moment,
+}
 
 impl Archiving {
+    pub(super) fn new(now: Moment) -> Self {
+        Self { first_ms: BTreeMap::new(), standby_asked_at: now }
+    }
+
     /// Returns a warning if there is nothing to archive yet.
-    pub(super) async fn check(&mut self, client: &NodeClient) -> Result<Option<String>, String> {
+    pub(super) async fn check(&mut self, client: &NodeClient, now: Moment) -> Result<Option<String>, String> {
         let answer = client.get(SERVICE_STATUS).await;
         let status = answer.and_then(|answer| understood::<ArchiveStatus>(&answer, client.url()));
         let status = status.map_err(|error| error.to_string())?;
@@ -75,10 +84,19 @@ impl Archiving {
             return Ok(Some("the cluster waits for its restore, and is archived after that".to_owned()));
         }
 
-        let advice = "see whether its backup service runs, and what that says";
-        let until_ms =
-            status.archived_until_ms.ok_or_else(|| format!("no archive asks this node; {advice}"))?;
-        let first_ms = *self.0.entry(client.url().to_owned()).or_insert(until_ms);
-        if until_ms > first_ms { Ok(None) } else { Err(format!("its archive does not advance; {advice}")) }
+        let obstacle = match status.archived_until_ms {
+            Some(ms) if ms > *self.first_ms.entry(client.url().to_owned()).or_insert(ms) => return Ok(None),
+            Some(_) => "its archive does not advance",
+            None => "no archive asks this node",
+        };
+
+        if now >= self.standby_asked_at + STANDBY_ASKED_EVERY {
+            self.standby_asked_at = now;
+            let entities = client.get("/admin/entities").await;
+            if entities.is_ok_and(|entities| !entities["lags"]["standby_seconds"].is_null()) {
+                return Ok(Some("the cluster is a standby, and is archived after its promotion".to_owned()));
+            }
+        }
+        Err(format!("{obstacle}; see whether its backup service runs, and what that says"))
     }
 }

@@ -19,6 +19,7 @@ await_restore="${RINGWORK__CLUSTER__AWAIT_RESTORE:-}"
 staged=/usr/lib/@NAME@-next
 
 fail() { echo "$*" >&2; exit 1; }
+ssh() { command ssh -o ConnectTimeout=30 -o ServerAliveInterval=20 "$@"; }
 show_log() { ssh -n "$1" "sudo journalctl --no-pager --lines 20 --unit ${2:-@NAME@}" >&2; }
 
 # put HOST FILE PATH MODE [GROUP]
@@ -37,11 +38,14 @@ add_package() {
   ssh -n "$operations" "sudo apt-get update -qq && sudo DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends $1"
 }
 
-# ask HOST WORDS... runs a command of the new program at that machine's node.
+# ask HOST WORDS... runs a command of the new program at that machine's node. Only on loopback does silence show that a node
+# is dead, so that is used only if the installed settings listen there.
 ask() {
   machine="$1"
   shift
-  ssh -n "$machine" "cd / && sudo -u @NAME@ env RINGWORK_NODE=https://localhost:8098 RINGWORK_CERTIFICATES=/etc/@NAME@/secret $staged/@PROGRAM@ $*"
+  case "$machine" in *:*) outside="[$machine]" ;; *) outside="$machine" ;; esac
+  ssh -n "$machine" "cd / && at='$outside' && if grep -qsF -e 0.0.0.0:8098 -e '[::]:8098' /etc/@NAME@/@NAME@.toml; then at=localhost; fi &&
+    sudo -u @NAME@ env RINGWORK_NODE=\"https://\$at:8098\" RINGWORK_CERTIFICATES=/etc/@NAME@/secret $staged/@PROGRAM@ $*"
 }
 
 # is_stopped HOST [SERVICE]
