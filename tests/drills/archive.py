@@ -267,6 +267,7 @@ def site(testbed: Testbed, options: argparse.Namespace) -> None:
     archive = Archive(testbed, list(map(delayed, east)))
     with bank.load(options.clients):
         archive.feed(west)
+        require("is a standby" in west[0].run("wait", "archived"), "a deploy of a standby would not end")
         west[0].kill()
         time.sleep(2)
         west[0].start()

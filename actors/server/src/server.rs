@@ -510,6 +510,7 @@ impl Served {
             if has_delay {
                 draining.close_connections(true);
                 tokio::time::sleep(self.drain_delay).await;
+                let _ = tokio::time::timeout(self.shutdown_timeout, draining.await_uploads()).await;
             }
         };
 

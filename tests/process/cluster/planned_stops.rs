@@ -5,15 +5,19 @@ use ringwork_test_support::client::Client;
 use ringwork_test_support::cluster::{Cluster, send};
 use ringwork_test_support::node::{Launch, RunningNode, program};
 use ringwork_test_support::wait::wait_until;
-use std::io::Read;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Stdio;
+use std::time::Duration;
 
 const SETTINGS: [&str; 1] = ["cluster.ring_size=12"];
+const DRAIN_DELAY: Duration = Duration::from_secs(3);
 
 #[test]
 fn a_node_serves_during_its_drain_delay_and_then_has_no_connection_left() {
     let directory = tempfile::tempdir().unwrap();
-    let mut node = RunningNode::start(directory.path(), &["http.drain_delay=10s", "http.keep_alive=10m"]);
+    let delay = format!("http.drain_delay={DRAIN_DELAY:?}");
+    let mut node = RunningNode::start(directory.path(), &[&delay, "http.request_timeout=60s"]);
     let post = |client: &mut Client| {
         let json = [("content-type", "application/json")];
         client.ask("POST", "/chat/users/ann/messages", &json, r#"{"text": "hi"}"#).unwrap()
@@ -24,12 +28,25 @@ fn a_node_serves_during_its_drain_delay_and_then_has_no_connection_left() {
         assert!(!post(client).head.contains("connection: close"));
     }
 
+    // The node's "100 Continue" shows that it has begun this request.
+    let mut upload = TcpStream::connect(node.address).unwrap();
+    let head = "POST /chat/users/ann/messages HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\
+                expect: 100-continue\r\ncontent-length: 13\r\n\r\n";
+    upload.write_all(head.as_bytes()).unwrap();
+    upload.read_exact(&mut [0; "HTTP/1.1 100 Continue\r\n\r\n".len()]).unwrap();
+
     node.signal("TERM");
     wait_until("the probe fails", || node.ask("GET", "/health/ready", "").status == 503);
     for client in [&mut busy, &mut Client::of(node.address)] {
         let answer = post(client);
         assert_eq!((answer.status, answer.header("connection")), (201, "close"), "{}", answer.body);
     }
+
+    std::thread::sleep(DRAIN_DELAY + Duration::from_secs(1));
+    upload.write_all(br#"{"text":"hi"}"#).unwrap();
+    let mut status = [0; 12];
+    upload.read_exact(&mut status).unwrap();
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 201");
 
     assert_eq!(idle.into_connection().unwrap().read(&mut [0]).unwrap(), 0);
     assert_eq!(node.wait().and_then(|status| status.code()), Some(0));

@@ -74,6 +74,10 @@ impl Story<'_> {
         let names_link = |text: &str| [one, other].iter().all(|node| text.contains(&format!("n{node}")));
         assert!(problems.split("; ").any(names_link), "doctor does not name the link: {problems}");
         self.test_at_random_moments().await;
+
+        for relay in self.cluster.running().into_iter().filter(|node| ![one, other].contains(node)) {
+            self.oracle.test_spared(relay).await;
+        }
     }
 
     /// One node has a wrong MTU towards all others, so no relay can help.
@@ -370,6 +374,7 @@ fn seeds_find_the_planted_bugs() {
     for (episode, mutant, violation) in [
         (0, Mutant::NeverTunnel, oracle::NOT_ROUTED_ROUND),
         (0, Mutant::StopOnlyRelay, oracle::SAFE_IS_WRONG),
+        (0, Mutant::StopOnlyRelay, oracle::SPARED_IS_WRONG),
         (2, Mutant::ReadyWithoutConnections, oracle::READY_IS_WRONG),
         (7, Mutant::HideFailingActors, ROLLOUT_GOES_ON),
         (8, Mutant::SettleBeforeDeparture, oracle::SETTLED_IS_WRONG),

@@ -29,6 +29,7 @@ pub(crate) enum Intent {
 pub struct Draining {
     has_begun: AtomicBool,
     unfinished: Arc<AtomicUsize>,
+    uploads: Arc<AtomicUsize>,
     intent: Mutex<Option<(Intent, Moment)>>,
     closes_connections: AtomicBool,
     dismissal: Arc<Notify>,
@@ -85,6 +86,19 @@ impl Draining {
     pub fn count(&self) -> Unfinished {
         self.unfinished.fetch_add(1, SeqCst);
         Unfinished(self.unfinished.clone())
+    }
+
+    /// Counts a request whose body may still be arriving.
+    pub fn count_upload(&self) -> Unfinished {
+        self.uploads.fetch_add(1, SeqCst);
+        Unfinished(self.uploads.clone())
+    }
+
+    /// Once the node refuses new work, it would also refuse a request whose body comes late.
+    pub async fn await_uploads(&self) {
+        while self.uploads.load(SeqCst) > 0 {
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     /// Lets no further work begin, and waits for the rest. Only the first call waits.

@@ -8,6 +8,7 @@ use crate::context::stability::admitted;
 use crate::context::troubles::{self, Effect};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
+use ringwork_core::mutant::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -68,7 +69,8 @@ fn needs_as_relay(others: &[(NodeId, Arc<str>, Other)]) -> Option<String> {
     tunnels.iter().find_map(|&(one, other)| {
         let (one_name, other_name) = (name_of(one)?, name_of(other)?);
         let has_relay = others.iter().any(|(relay, ..)| reaches(*relay, one) && reaches(*relay, other));
-        (!has_relay).then(|| format!("{one_name} and {other_name} reach each other only through this node"))
+        (!has_relay && !planted(Mutant::StopOnlyRelay))
+            .then(|| format!("{one_name} and {other_name} reach each other only through this node"))
     })
 }
 

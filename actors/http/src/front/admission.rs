@@ -191,6 +191,8 @@ pub async fn admit(
     }
     let unread = Unread::hold(&mut request);
     let body_limits = BodyLimits::apply(&state, &mut request);
+    let is_upload = body_limits.is_some() && refusal.is_none();
+    let _upload = is_upload.then(|| state.core.modules.draining.count_upload());
     if request.headers().contains_key(UPGRADE) {
         // The answer of a WebSocket is cut off below, but a client that does not read it could go on sending.
         let denied = access::until_denied(&state, request.request(), exchange.as_deref());

@@ -6,6 +6,7 @@ use crate::client::{KINDS, Kind, Record};
 use futures_util::future::try_join_all;
 use ringwork_cluster::context::troubles;
 use ringwork_cluster::operator::safety::{self, Safety};
+use ringwork_cluster::operator::sparing;
 use ringwork_core::cluster::membership::Status;
 use ringwork_runtime::node::{Node, NodeCore};
 use std::cell::Cell;
@@ -15,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 pub(super) const DOCTOR_IS_WRONG: &str = "doctor finds no problem";
 pub(super) const SAFE_IS_WRONG: &str = "wait safe has passed";
+pub(super) const SPARED_IS_WRONG: &str = "wait spared has passed";
 pub(super) const READY_IS_WRONG: &str = "is ready and serves nothing";
 pub(super) const SETTLED_IS_WRONG: &str = "is settled although";
 pub(super) const NOT_ROUTED_ROUND: &str = "one broken link stops requests";
@@ -194,12 +196,23 @@ impl<'a> Oracle<'a> {
         }
     }
 
-    /// Stops a node after `wait safe` has passed, and starts it again.
+    /// Stops a node if `wait spared` passes there.
+    pub(super) async fn test_spared(&self, node: u16) {
+        if self.ask(node, async |core: &NodeCore| sparing::obstacle(core, false).await).await.is_ok() {
+            self.stop_for_a_while(node, SPARED_IS_WRONG).await;
+        }
+    }
+
+    /// Stops a node after `wait safe` has passed.
     pub(super) async fn test_stop(&self, stopped: u16) {
+        self.stop_for_a_while(stopped, SAFE_IS_WRONG).await;
+    }
+
+    async fn stop_for_a_while(&self, stopped: u16, claim: &str) {
         self.cluster.history.note(&format!("n{stopped} is stopped"));
         self.cluster.stop_supervising(stopped);
         self.cluster.fleet().stop(stopped).await;
-        self.assert_all_is_served(&format!("{SAFE_IS_WRONG}, and n{stopped} was stopped")).await;
+        self.assert_all_is_served(&format!("{claim}, and n{stopped} was stopped")).await;
         self.cluster.start(stopped);
     }
 
