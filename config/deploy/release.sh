@@ -27,6 +27,7 @@ show_warning() { echo "$1" | grep '^warning: ' >&2 || true; }
 
 # keep_waiting REASON gives up if a new node has crashed, or the time is over.
 keep_waiting() {
+  set -- "$(echo "$1" | tail -n 1)"
   for new in $replaced; do
     if is_stopped "$new"; then
       show_log "$new"
@@ -68,7 +69,7 @@ replace_next() {
         next=" $node"
         show_warning "$reason"
       else
-        keep_waiting "$node: ${reason#error: }"
+        keep_waiting "$node: $(echo "$reason" | sed -n '$s/^error: //;$p')"
       fi
     fi
   done
@@ -122,6 +123,15 @@ for container in $(compose ps --format '{{.Service}}={{.ID}}' | grep '^n[0-9]*='
     fail "${container%=*} serves, but is not in compose.yaml. Run 'cluster keep' first, or 'deploy compose' with more --nodes."
   fi
 done
+
+# A node that got another secret would be cut off from its own cluster.
+for node in $nodes; do
+  if used="$(compose exec -T "$node" cat /run/secrets/authority.pem </dev/null 2>/dev/null)"; then
+    [ "$used" != "$(cat secret/authority.pem)" ] || { other_secret=; break; }
+    other_secret=yes
+  fi
+done
+[ -z "${other_secret:-}" ] || fail "The nodes have another secret. Put that into config/deploy/secret. No node was stopped."
 
 # Without it, a cluster that still waits for its restore would serve although it is empty.
 for container in $(compose ps --all --quiet); do

@@ -100,6 +100,7 @@ def chart(deploy: Path, name: str) -> None:
         return sorted(re.findall(r"^kind: (\w+)", it, re.MULTILINE)[0] for it in rendered.stdout.split("\n---") if text in it)
 
     require("stopDelaySeconds" in render(r"settings.http\.drain_delay=30s").stderr, "a variable is set twice")
+    require(kinds_with('"--drop-module=search"', "dropModules={search}") == ["StatefulSet"], "no module can be removed")
     for release in "1shop", "my.shop", "a" * 53:
         require("the name of the release" in render(release=release).stderr, f"the chart accepts the name {release}")
 

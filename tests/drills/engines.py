@@ -163,7 +163,7 @@ def isolate(tools: Path, directory: Path, words: Sequence[str]) -> int:
 
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, interrupt)
-    process = subprocess.Popen(command, env={"PATH": path, "HOME": str(directory), "LANG": "C.UTF-8"})
+    process = subprocess.Popen(command, env={"PATH": path, "HOME": str(directory), "LANG": "C.UTF-8", "PYTHONDONTWRITEBYTECODE": "1"})
     try:
         return process.wait()
     finally:

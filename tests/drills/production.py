@@ -277,6 +277,12 @@ class Compose(Drill):
             found = run("docker", "run", "--rm", "sources", "find", "/source", "-name", "*-key.pem", "-o", "-name", "*-token")
             require(not found, f"the build has the secrets {found}")
 
+            own = Path("deploy/secret").rename("deploy/own-secret")
+            Path("second/secret").rename("deploy/secret")
+            self.fail_to("Release", "The nodes have another secret")
+            shutil.rmtree("deploy/secret")
+            own.rename("deploy/secret")
+
     def lose_backup_volume(self) -> None:
         run(*self.compose, "rm", "--stop", "--force", "backup")
         run("docker", "volume", "rm", "till_backup")
@@ -389,6 +395,13 @@ class Kubernetes(Drill):
             times = [round(self.seconds_until_ready(f"till-{number % 3}"), 1) for number in range(REPLACED_PODS)]
             print(f"they were ready after {times} s", flush=True)
             require(max(times) <= REPLACED_POD_SECONDS, "a pod has waited, perhaps for the DNS cache")
+
+        with self.step("a release that cuts its pod off, and its rollback"):
+            run("src/till", "deploy", "compose", "--out", "second")
+            run("kubectl", "create", "secret", "generic", "second", "--from-file=second/secret")
+            upgrade = self.commands("Release")[-1].replace("1h", f"{HELD_SECONDS}s")
+            require(not self.attempt(f"{upgrade} --set secret=second"), "a pod with another secret is ready")
+            self.do("Roll back")
 
         with self.step("larger volumes, and a lost one"):
             self.do("Enlarge the volumes")

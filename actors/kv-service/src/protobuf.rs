@@ -165,6 +165,12 @@ impl Connection<'_> {
         head.await.ok_or(io::ErrorKind::TimedOut)??;
         self.alarm = alarm;
 
+        // This protocol cannot announce a close. Riak's clients try another node after one, but not after a refusal.
+        let node = &self.riak.app.core;
+        if node.modules.draining.closes_connections() && node.is_stopping() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+
         let (length, code) = (self.input.get_u32() as usize, self.input.get_u8());
         let Some(bytes) = length.checked_sub(1).filter(|bytes| *bytes <= SKIPPED_BYTES_MAX) else {
             let _ = self

@@ -20,6 +20,8 @@ leaveTimeout: 1h
 
 # Any other settings of the nodes, such as `log.format: json`.
 settings: {}
+# Modules that the program no longer has, or that are switched off. The nodes delete their data.
+dropModules: []
 # Further variables of the nodes, in the form of Kubernetes.
 env: []
 # Further names for the nodes' certificates, such as that of a load balancer.

@@ -1,12 +1,13 @@
 //! What the files of `deploy` ask of a node. tests/drills/production.py runs those files with the real orchestrators.
 
 use crate::replication::{refused, run};
+use ringwork_test_support::address::own_address;
 use ringwork_test_support::client::Client;
 use ringwork_test_support::cluster::{Cluster, send};
 use ringwork_test_support::node::{Launch, RunningNode, program};
 use ringwork_test_support::wait::wait_until;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -82,7 +83,12 @@ fn a_deploy_sees_whether_the_archive_advances() {
     let mut service = program();
     service.arg("backup").arg(directory.path().join("archive")).args(["--follow", "--node", &node.url()]);
     let mut service = service.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let has_advanced = node.run(&["wait", "archived"]).status.success();
+
+    // The first of the listed nodes hangs.
+    let hung = TcpListener::bind(own_address()).unwrap();
+    let urls = format!("http://{},{}", hung.local_addr().unwrap(), node.url());
+    let has_advanced =
+        program().args(["wait", "archived", "--node", &urls]).output().unwrap().status.success();
     service.kill().unwrap();
     service.wait().unwrap();
     assert!(has_advanced);

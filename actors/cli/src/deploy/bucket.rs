@@ -82,11 +82,21 @@ fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<String, Stri
 
 /// Copies the credentials from the environment into a file, unless that exists. Returns whether it has.
 pub(super) fn store_credentials(file: &Path) -> Result<bool, CliError> {
+    let of_shell = credentials(|name| std::env::var(name).ok());
     if file.exists() {
+        // They may be the operator's own, so they never replace those of the service.
+        if of_shell.is_ok_and(|text| std::fs::read_to_string(file).is_ok_and(|kept| kept != text)) {
+            ringwork_backup::warn(&format!(
+                "{} differs from the AWS_* variables of this shell. To take those, remove it and run this again",
+                file.display()
+            ));
+        }
         return Ok(false);
     }
-    let text = credentials(|name| std::env::var(name).ok())
-        .map_err(|why| CliError::Usage(format!("--backup: {why}, or write {} yourself", file.display())))?;
+
+    let text = of_shell.map_err(|why| {
+        CliError::Usage(format!("--backup: {why}. You can also write {} yourself", file.display()))
+    })?;
     if std::env::var_os("AWS_CA_BUNDLE").is_some() {
         ringwork_backup::warn(&format!(
             "the backup service does not get AWS_CA_BUNDLE. If the bucket needs it, give the service that file, and \

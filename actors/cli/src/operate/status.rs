@@ -4,6 +4,7 @@
 use crate::operate::cluster::{claimant, members_table, obstacles, ring_line, understood};
 use awc::http::Method;
 use deploy_steps::{Archiving, Sparing};
+use futures_util::future::select_all;
 use ringwork_cluster::cluster::administration::{Availability, MemberStatus};
 use ringwork_cluster::operator::safety::Safety;
 use ringwork_core::internal::advice::PROGRAM;
@@ -17,6 +18,7 @@ use ringwork_server::operate::programs::screen as programs;
 use ringwork_server::operate::safety;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::io::Write;
 use std::time::Duration;
 
@@ -266,8 +268,11 @@ pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> 
     let clients = urls.into_iter().map(client_of).collect::<Result<Vec<_>, _>>()?;
     let client = &clients[0];
 
-    let mut obstacle = String::from("it has not answered yet");
-    let polling = poll(&clients, &arguments, &mut obstacle);
+    // The nodes are asked side by side, so that one that hangs does not hide the answers of the others.
+    let obstacle = RefCell::new(String::from("it has not answered yet"));
+    let progress = RefCell::new(Progress::new());
+    let polls = clients.iter().map(|client| Box::pin(poll(client, &arguments, &obstacle, &progress)));
+    let polling = async { select_all(polls).await.0 };
     match tokio::time::timeout(arguments.timeout, polling).await {
         Ok(Reached { down, warning }) if arguments.node.json => {
             let mut answer = json!({ "node": client.url(), what.name(): true });
@@ -291,7 +296,7 @@ pub(crate) async fn wait_for(arguments: WaitCommand, output: &mut dyn Write) -> 
         Err(_) => {
             let (url, name) = (client.url(), what.name());
             let waited = humantime::format_duration(arguments.timeout);
-            Err(CliError::Failed(format!("{url} is not {name} after {waited}: {obstacle}")))
+            Err(CliError::Failed(format!("{url} is not {name} after {waited}: {}", obstacle.borrow())))
         }
     }
 }
@@ -304,20 +309,20 @@ struct Reached {
     warning: Option<String>,
 }
 
-/// Asks the nodes in turn.
-async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut String) -> Reached {
+async fn poll(
+    client: &NodeClient,
+    arguments: &WaitCommand,
+    obstacle: &RefCell<String>,
+    progress: &RefCell<Progress>,
+) -> Reached {
     let what = arguments.until;
     let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
-    let mut progress = Progress::new();
     let clock = Clock::system();
     let (mut sparing, mut archiving) =
         (Sparing::new(arguments.deleted, arguments.or_dead), Archiving::new(clock.moment()));
     let with_warning = |warning| Reached { down: Vec::new(), warning };
 
-    let mut turn = 0;
     loop {
-        let client = &clients[turn];
-        turn = (turn + 1) % clients.len();
         let checked = match what {
             Goal::Ready => check_ready(client).await.map(|()| Reached::default()),
             Goal::Settled => check_settled(client).await.map(|down| Reached { down, warning: None }),
@@ -325,16 +330,18 @@ async fn poll(clients: &[NodeClient], arguments: &WaitCommand, obstacle: &mut St
             Goal::Spared => sparing.check(client, &clock).await.map(with_warning),
             Goal::Archived => archiving.check(client, clock.moment()).await.map(with_warning),
         };
-        match checked {
+        let found = match checked {
             Ok(reached) => return reached,
-            Err(found) => *obstacle = found,
-        }
+            Err(found) => found,
+        };
 
-        if !arguments.node.json && progress.elapsed() >= REASON_SHOWN_AFTER {
-            progress.show(|| format!("{} is not {} yet: {obstacle}", client.url(), what.name()));
+        if !arguments.node.json && progress.borrow().elapsed() >= REASON_SHOWN_AFTER {
+            progress.borrow_mut().show(|| format!("{} is not {} yet: {found}", client.url(), what.name()));
         }
+        obstacle.replace(found);
+
         let pause = if matches!(what, Goal::Spared) { SPARED_POLL } else { backoff.next_pause() };
-        tokio::time::sleep(pause / clients.len() as u32).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -1,5 +1,5 @@
 //! Decides whether the cluster can spare this node, which is about to stop. Unlike [`super::safety`], which speaks for
-//! any node, it lets a broken node go, and keeps two nodes from going at once.
+//! any node, it lets a broken release be replaced, and keeps two nodes from going at once.
 
 use crate::context::condition::{self, Condition};
 use crate::context::draining::Intent;
@@ -21,6 +21,16 @@ enum Other {
     Answered(Box<Condition>),
 }
 
+/// What matters of this node.
+#[derive(Clone, Copy, Default)]
+struct Own {
+    is_deleted: bool,
+    /// Its program is wrong, or its disk is full. It still votes, and serves all else.
+    is_failing: bool,
+    /// At any time since its start.
+    has_caught_up: bool,
+}
+
 /// Why this node should not stop yet. If there is no reason, other nodes have to wait for the next seconds.
 /// `is_deleted` says that it will stop in any case, like a pod that waits in its hook.
 pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
@@ -28,11 +38,16 @@ pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
     let view = node.ring.load_full();
     let members = Vec::from_iter(admitted(view.state()));
 
-    let is_broken =
-        troubles::of(node).iter().any(|it| matches!(it.effect, Effect::NotServing | Effect::Failing));
-    if is_broken || !members.contains(&node.id) {
+    let troubles = troubles::of(node);
+    if troubles.iter().any(|it| it.effect == Effect::NotServing) || !members.contains(&node.id) {
         return None;
     }
+    let own = Own {
+        is_deleted,
+        is_failing: troubles::is_program_wrong(node)
+            || troubles.iter().any(|it| it.effect == Effect::Failing),
+        has_caught_up: troubles::has_caught_up(node),
+    };
 
     // It claims its turn before it asks. So of two nodes that ask together, at least one sees the other's claim.
     draining.note_intent(Some(Intent::Goes), node.clock.moment());
@@ -48,7 +63,7 @@ pub async fn obstacle(node: &NodeCore, is_deleted: bool) -> Option<String> {
         (member, view.name(member), other)
     }));
 
-    let obstacle = judge(&others, is_deleted);
+    let obstacle = judge(&others, own);
     let intent = if obstacle.is_some() { is_deleted.then_some(Intent::Waits) } else { Some(Intent::Goes) };
     draining.note_intent(intent, node.clock.moment());
     obstacle
@@ -74,12 +89,18 @@ fn needs_as_relay(others: &[(NodeId, Arc<str>, Other)]) -> Option<String> {
     })
 }
 
-fn judge(others: &[(NodeId, Arc<str>, Other)], is_deleted: bool) -> Option<String> {
+fn judge(others: &[(NodeId, Arc<str>, Other)], own: Own) -> Option<String> {
+    let running = Vec::from_iter(others.iter().map(|(.., it)| it).filter(|it| !matches!(it, Other::Absent)));
+
+    // Its release may be what cuts it off, such as by another secret. The last survivor of a cluster has to wait.
+    let has_never_joined = running.is_empty() && !own.has_caught_up;
     // Such as when a release is uninstalled. The nodes must not wait for each other then.
-    let mut running = others.iter().filter(|(.., other)| !matches!(other, Other::Absent)).peekable();
-    let is_shut_down = is_deleted
-        && running.peek().is_some()
-        && running.all(|(.., other)| matches!(other, Other::Answered(it) if it.stop_intent.is_some()));
+    let is_shut_down = own.is_deleted
+        && !running.is_empty()
+        && running.iter().all(|other| matches!(other, Other::Answered(it) if it.stop_intent.is_some()));
+    if has_never_joined || is_shut_down {
+        return None;
+    }
 
     let obstacle_of = |(_, name, other): &(NodeId, Arc<str>, Other)| match other {
         Other::Absent => Some(format!("{name} is down, or does not answer")),
@@ -88,12 +109,20 @@ fn judge(others: &[(NodeId, Arc<str>, Other)], is_deleted: bool) -> Option<Strin
             Some(format!("{name} is about to stop"))
         }
         Other::Answered(condition) => {
+            // Nodes that all need a correction must not wait for each other's.
+            let fails_too = !condition.lacks_nothing_needed
+                || condition.troubles.iter().flatten().any(|it| it.effect == Effect::Failing);
+            let counts = |effect: Effect| match own.is_failing && fails_too {
+                true => effect == Effect::NotServing,
+                false => effect.delays_return(),
+            };
+
             let of_release = condition.obstacles.first().filter(|_| condition.troubles.is_none());
-            let trouble = condition.troubles.iter().flatten().find(|it| it.effect.delays_return());
+            let trouble = condition.troubles.iter().flatten().find(|it| counts(it.effect));
             trouble.map(|it| &it.text).or(of_release).map(|why| format!("at {name}, {why}"))
         }
     };
-    others.iter().find_map(obstacle_of).or_else(|| needs_as_relay(others)).filter(|_| !is_shut_down)
+    others.iter().find_map(obstacle_of).or_else(|| needs_as_relay(others))
 }
 
 #[cfg(test)]
@@ -102,11 +131,13 @@ mod tests {
     use crate::context::troubles::{Part, Trouble};
 
     const THIS_NODE: u8 = 9;
+    const SOUND: Own = Own { is_deleted: false, is_failing: false, has_caught_up: true };
 
     fn answered(stop_intent: Option<Intent>, effect: Option<Effect>) -> Other {
         let trouble = effect.map(|effect| Trouble { part: Part::Node, effect, text: "a trouble".to_owned() });
+        let troubles = Some(Vec::from_iter(trouble));
         Other::Answered(
-            Condition { stop_intent, troubles: Some(Vec::from_iter(trouble)), ..Condition::default() }.into(),
+            Condition { stop_intent, troubles, lacks_nothing_needed: true, ..Condition::default() }.into(),
         )
     }
 
@@ -141,8 +172,32 @@ mod tests {
             (vec![goes(), waits()], None),
             (vec![Other::Absent, waits()], None),
         ] {
-            assert_eq!(judge(&named(others), true).as_deref(), expected);
+            assert_eq!(judge(&named(others), Own { is_deleted: true, ..SOUND }).as_deref(), expected);
         }
-        assert!(judge(&named(vec![Other::Absent, waits()]), false).is_some());
+        assert!(judge(&named(vec![Other::Absent, waits()]), SOUND).is_some());
+    }
+
+    #[test]
+    fn a_broken_release_can_be_replaced_but_costs_no_majority() {
+        let failing = Own { is_failing: true, ..SOUND };
+        let with = |effect| answered(None, Some(effect));
+        let lacks_module = || {
+            let Other::Answered(condition) = with(Effect::CatchingUp) else { unreachable!() };
+            Other::Answered(Condition { lacks_nothing_needed: false, ..*condition }.into())
+        };
+
+        for (own, others, is_spared) in [
+            (failing, vec![with(Effect::Failing), lacks_module()], true),
+            (SOUND, vec![with(Effect::Failing)], false),
+            (SOUND, vec![lacks_module()], false),
+            (failing, vec![with(Effect::CatchingUp)], false),
+            (failing, vec![answered(None, None), Other::Absent], false),
+            (failing, vec![answered(Some(Intent::Goes), Some(Effect::Failing))], false),
+            (Own::default(), vec![Other::Absent, Other::Absent], true),
+            (Own::default(), vec![Other::Absent, answered(None, None)], false),
+        ] {
+            let obstacle = judge(&named(others), own);
+            assert_eq!(obstacle.is_none(), is_spared, "{obstacle:?}");
+        }
     }
 }

@@ -272,3 +272,14 @@ async fn a_range_of_keys_has_no_terms() {
     }
     served.stop().await.unwrap();
 }
+
+#[actix_rt::test]
+async fn a_node_that_has_drained_closes_the_connection_in_place_of_a_refusal() {
+    let (served, mut client, _) = served().await;
+    served.node().core().modules.draining.close_connections(true);
+    client.ask::<()>(11, &put("while it drains")).await.unwrap();
+
+    served.node().refuse_new_work();
+    client.0.write_all(&frame(11, &put("too late").encode_to_vec())).await.unwrap();
+    assert!(client.0.read_u32().await.is_err());
+}

@@ -59,7 +59,7 @@ spec:
       containers:
         - name: ringwork
           image: {{ quote .Values.image }}
-          command: [ringwork, start]
+          command: [ringwork, start{{ range .Values.dropModules }}, {{ printf "--drop-module=%s" . | quote }}{{ end }}]
           env:
             - name: POD
               valueFrom:

@@ -31,6 +31,15 @@ for container in $(compose ps --format '{{.Service}}={{.ID}}' | grep '^n[0-9]*='
   fi
 done
 
+# A node that got another secret would be cut off from its own cluster.
+for node in $nodes; do
+  if used="$(compose exec -T "$node" cat /run/secrets/authority.pem </dev/null 2>/dev/null)"; then
+    [ "$used" != "$(cat secret/authority.pem)" ] || { other_secret=; break; }
+    other_secret=yes
+  fi
+done
+[ -z "${other_secret:-}" ] || fail "The nodes have another secret. Put that into @OUT@/secret. No node was stopped."
+
 # Without it, a cluster that still waits for its restore would serve although it is empty.
 for container in $(compose ps --all --quiet); do
   if docker inspect --format '{{json .Config.Env}}' "$container" | grep -q '"RINGWORK__CLUSTER__AWAIT_RESTORE=true"'; then

@@ -6,6 +6,7 @@ show_warning() { echo "$1" | grep '^warning: ' >&2 || true; }
 
 # keep_waiting REASON gives up if a new node has crashed, or the time is over.
 keep_waiting() {
+  set -- "$(echo "$1" | tail -n 1)"
   for new in $replaced; do
     if is_stopped "$new"; then
       show_log "$new"
@@ -47,7 +48,7 @@ replace_next() {
         next=" $node"
         show_warning "$reason"
       else
-        keep_waiting "$node: ${reason#error: }"
+        keep_waiting "$node: $(echo "$reason" | sed -n '$s/^error: //;$p')"
       fi
     fi
   done

@@ -59,7 +59,7 @@ spec:
       containers:
         - name: @NAME@
           image: {{ quote .Values.image }}
-          command: [@PROGRAM@, start]
+          command: [@PROGRAM@, start{{ range .Values.dropModules }}, {{ printf "--drop-module=%s" . | quote }}{{ end }}]
           env:
             - name: POD
               valueFrom:
