@@ -55,7 +55,7 @@ data:
         rules:
           # Dead nodes report nothing, and deleted pods are not even targets. So the job is known by its earlier samples.
           - alert: RingworkClusterDown
-            expr: max by (job) (last_over_time(ringwork_ready[1w])) unless on (job) up == 1
+            expr: max by (job) (last_over_time(ringwork_ready[1w])) unless on (job) (up == 1 or ringwork_ready)
             for: 1m
             labels:
               severity: critical

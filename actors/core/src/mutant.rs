@@ -202,6 +202,8 @@ pub enum Mutant {
     ReadyWithoutConnections,
     /// A node may stop although it is the only relay between two others.
     StopOnlyRelay,
+    /// `wait spared` passes at such a node.
+    SpareOnlyRelay,
     /// A cluster is settled before a leaving member has left.
     SettleBeforeDeparture,
     /// What an actor changes without a call is stored without a look at the other replicas, as if it were a new call.
@@ -337,6 +339,7 @@ pub fn planted(mutant: Mutant) -> bool {
         || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
         || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
         || matches!(mutant, Mutant::PlanWithoutBytes | Mutant::TransferWithoutRoom)
+        || matches!(mutant, Mutant::SpareOnlyRelay)
         || matches!(mutant, Mutant::NeverTunnel | Mutant::StopOnlyRelay | Mutant::ReadyWithoutConnections)
         || matches!(
             mutant,

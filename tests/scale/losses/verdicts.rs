@@ -374,7 +374,7 @@ fn seeds_find_the_planted_bugs() {
     for (episode, mutant, violation) in [
         (0, Mutant::NeverTunnel, oracle::NOT_ROUTED_ROUND),
         (0, Mutant::StopOnlyRelay, oracle::SAFE_IS_WRONG),
-        (0, Mutant::StopOnlyRelay, oracle::SPARED_IS_WRONG),
+        (0, Mutant::SpareOnlyRelay, oracle::SPARED_IS_WRONG),
         (2, Mutant::ReadyWithoutConnections, oracle::READY_IS_WRONG),
         (7, Mutant::HideFailingActors, ROLLOUT_GOES_ON),
         (8, Mutant::SettleBeforeDeparture, oracle::SETTLED_IS_WRONG),

@@ -13,6 +13,7 @@ use ringwork_server::operate::programs::screen::overview;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const HELP: &str = "\
@@ -57,6 +58,7 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     call_off_leaves(&node.client()?, &kept).await?;
 
     let mut urls = vec![node.node.clone()];
+    let mut own_cluster = None;
     loop {
         // Each attempt has a new connection, which may reach another node.
         let obstacle = match overview(&NodeClient::new(&urls[0])?).await {
@@ -64,7 +66,14 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
             Ok(overview) if excluded.contains(&overview.cluster.node) && urls.len() == 1 => {
                 urls.splice(..0, urls_of(&overview, &kept, &node.node));
                 urls.push(node.node.clone());
+                own_cluster = Some(overview.cluster.cluster);
                 continue;
+            }
+            // The loopback address of another machine can be that of a stranger here.
+            Ok(overview) if own_cluster.as_ref().is_some_and(|own| *own != overview.cluster.cluster) => {
+                let obstacle = format!("{} belongs to another cluster", urls[0]);
+                urls.rotate_left(1);
+                obstacle
             }
             Ok(overview) => {
                 answered_at = clock.moment();
@@ -104,13 +113,16 @@ pub(crate) async fn run(arguments: KeepArguments, output: &mut dyn Write) -> Res
     }
 }
 
-/// Where these members probably serve HTTP: at the hosts that they advertise, with the scheme of `given`.
+/// Where these members probably serve HTTP: where they listen, or else at the hosts that they advertise.
 fn urls_of(overview: &Overview, names: &BTreeSet<String>, given: &str) -> Vec<String> {
     let scheme = given.split_once("://").map_or("http", |(scheme, _)| scheme);
     let url_of = |member: &MemberStatus| {
-        let (host, _) = member.address.rsplit_once(':')?;
-        let (_, port) = overview.reports.get(&member.name)?.http_address.rsplit_once(':')?;
-        Some(format!("{scheme}://{host}:{port}")).filter(|url| NodeClient::new(url).is_ok())
+        let http: SocketAddr = overview.reports.get(&member.name)?.http_address.parse().ok()?;
+        let url = match http.ip().is_unspecified() {
+            true => format!("{scheme}://{}:{}", member.address.rsplit_once(':')?.0, http.port()),
+            false => format!("{scheme}://{http}"),
+        };
+        NodeClient::new(&url).is_ok().then_some(url)
     };
     let members = overview.cluster.members.iter().filter(|member| names.contains(&member.name));
     members.filter_map(url_of).take(OTHER_NODES_MAX).collect()

@@ -84,7 +84,7 @@ fn needs_as_relay(others: &[(NodeId, Arc<str>, Other)]) -> Option<String> {
     tunnels.iter().find_map(|&(one, other)| {
         let (one_name, other_name) = (name_of(one)?, name_of(other)?);
         let has_relay = others.iter().any(|(relay, ..)| reaches(*relay, one) && reaches(*relay, other));
-        (!has_relay && !planted(Mutant::StopOnlyRelay))
+        (!has_relay && !planted(Mutant::SpareOnlyRelay))
             .then(|| format!("{one_name} and {other_name} reach each other only through this node"))
     })
 }

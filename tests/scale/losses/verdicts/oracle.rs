@@ -196,9 +196,11 @@ impl<'a> Oracle<'a> {
         }
     }
 
-    /// Stops a node if `wait spared` passes there.
+    /// Stops a node as soon as `wait spared` passes there.
     pub(super) async fn test_spared(&self, node: u16) {
-        if self.ask(node, async |core: &NodeCore| sparing::obstacle(core, false).await).await.is_ok() {
+        let is_spared =
+            async || self.ask(node, async |core: &NodeCore| sparing::obstacle(core, false).await).await;
+        if self.within(NOTICED_WITHIN, is_spared).await.is_ok() {
             self.stop_for_a_while(node, SPARED_IS_WRONG).await;
         }
     }
