@@ -1,5 +1,6 @@
 //! The history check for chat, kv, search, a module of items with every type of field, and the metadata.
 
+mod broken_path;
 mod busy_actors;
 mod busy_kv;
 mod chat_keys;
@@ -12,6 +13,8 @@ mod recovery;
 #[path = "../examples/subscriptions.rs"]
 mod subscriptions;
 mod time;
+
+pub use broken_path::SLOW;
 
 use crate::services::chat::ChatService;
 use futures_util::FutureExt;
@@ -79,6 +82,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         name if links::ALL.contains(&name) => links::run(name, seed, readable),
         "subscriptions" => run_workload(subscriptions::factory(), subscriptions::Renewals, seed, readable),
+        "broken-path" => broken_path::run(seed),
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
         "slow-fallback" => lagging_replicas::slow_fallback(seed),

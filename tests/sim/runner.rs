@@ -64,6 +64,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
                 &[
                     "busy",
                     "subscriptions",
+                    "broken-path",
                     "chat-keys",
                     "late-copies",
                     "slow-fallback",

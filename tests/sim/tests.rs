@@ -4,6 +4,7 @@ use crate::histories;
 use crate::library::documents_are_found_once;
 use crate::plan::{plan_of, run, with_one_wrong_clock};
 use libtest_mimic::{Arguments, Failed, Trial};
+use ringwork_core::mutant::{Mutant, plant};
 use ringwork_sim::faults;
 use ringwork_sim::plan::Plan;
 use ringwork_sim::runs::{scaled, summary};
@@ -61,6 +62,7 @@ pub fn main() -> ExitCode {
         Trial::test("one_seed_is_one_run_to_the_byte", one_seed_is_one_run_to_the_byte),
         Trial::test("what_was_found_once_stays_away", what_was_found_once_stays_away),
         Trial::test("a_paused_replica_loses_no_change", a_paused_replica_loses_no_change),
+        Trial::test("a_broken_path_fails_no_send", a_broken_path_fails_no_send),
     ];
     if is_full {
         trials.push(Trial::test(
@@ -106,6 +108,21 @@ fn later_writes_win(module: &str) -> Result<(), Failed> {
 fn a_paused_replica_loses_no_change() -> Result<(), Failed> {
     let mut reports = (0..scaled(2, 10)).map(crate::overtaken::run);
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
+}
+
+fn a_broken_path_fails_no_send() -> Result<(), Failed> {
+    let mut reports = (0..scaled(3, 20)).map(|seed| histories::run("broken-path", seed, false));
+    if let Some(report) = reports.find(|report| !report.violations.is_empty()) {
+        return Err(summary(&report).into());
+    }
+
+    // A send that waits for longer than its key is reserved must succeed all the same.
+    plant(Some(Mutant::WaitOnBrokenPath));
+    let report = histories::run("broken-path", 0, false);
+    plant(None);
+
+    let is_only_slow = report.violations.iter().all(|violation| violation.contains(histories::SLOW));
+    if is_only_slow && !report.violations.is_empty() { Ok(()) } else { Err(summary(&report).into()) }
 }
 
 fn one_seed_is_one_run_to_the_byte() -> Result<(), Failed> {

@@ -208,6 +208,8 @@ pub enum Mutant {
     SettleBeforeDeparture,
     /// What an actor changes without a call is stored without a look at the other replicas, as if it were a new call.
     StoreUnchecked,
+    /// A command waits on a broken path until the connection is given up, although a relay could repeat it.
+    WaitOnBrokenPath,
 }
 
 impl Mutant {
@@ -245,6 +247,7 @@ impl Mutant {
         (Self::StoreUnchecked, "subscriptions"),
         (Self::HideDegradedRead, "busy-items"),
         (Self::IgnoreReservation, "chat-keys"),
+        (Self::WaitOnBrokenPath, "broken-path"),
         (Self::IgnoreLateCopies, "late-copies"),
         (Self::IgnoreLateCopies, "slow-fallback"),
         (Self::UndeleteTwice, "undelete"),
@@ -339,7 +342,7 @@ pub fn planted(mutant: Mutant) -> bool {
         || matches!(mutant, Mutant::ServeLostAsEmpty | Mutant::RaiseWithoutFilling | Mutant::IgnoreOldMembers)
         || matches!(mutant, Mutant::GiveUpLastCopy | Mutant::FoundDespiteSilence)
         || matches!(mutant, Mutant::PlanWithoutBytes | Mutant::TransferWithoutRoom)
-        || matches!(mutant, Mutant::SpareOnlyRelay)
+        || matches!(mutant, Mutant::SpareOnlyRelay | Mutant::WaitOnBrokenPath)
         || matches!(mutant, Mutant::NeverTunnel | Mutant::StopOnlyRelay | Mutant::ReadyWithoutConnections)
         || matches!(
             mutant,

@@ -28,7 +28,8 @@ pub(super) async fn send(
     bounds: Bounds,
 ) -> Result<Stored, Problem> {
     if !is_supported(&state.core, KEY_LOOKUPS, bounds.ends).await {
-        return store(state, user, key, content, bounds, Moment::MAX).await;
+        let sent = store(state, user, key, content, bounds, Moment::MAX).await?;
+        return sent.ok_or_else(|| failed_send(&Verdict::Unknown, None));
     }
 
     let sender = new_id(state, None);
@@ -67,11 +68,11 @@ impl Reservation<'_> {
                 ChatReply::Aliased(Some(earlier)) => return self.confirm(earlier, &content).await,
                 ChatReply::Aliased(None) if state.core.clock.moment() < lapses => {
                     let sent = store(state, user, key.to_owned(), content.clone(), bounds, lapses).await?;
-                    if state.core.clock.moment() < lapses {
+                    if let Some(sent) = sent.filter(|_| state.core.clock.moment() < lapses) {
                         return Ok(sent);
                     }
 
-                    // Another send may have taken over, so the id is read again.
+                    // Another send may have taken over, so the key is read and reserved again.
                     self.has_stored = true;
                 }
                 // If several sends have reserved some of the replicas, the oldest keeps its part.
@@ -118,7 +119,7 @@ impl Reservation<'_> {
 }
 
 /// Has one replica store the message, unless it knows the key. No id is proposed after the reservation `lapses`,
-/// because it would replace that of the next send.
+/// because it would replace that of the next send. The result is `None` then, and the message may have been stored.
 async fn store(
     state: &AppState,
     user: &str,
@@ -126,11 +127,15 @@ async fn store(
     content: Content,
     bounds: Bounds,
     lapses: Moment,
-) -> Result<Stored, Problem> {
+) -> Result<Option<Stored>, Problem> {
     let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
     let mut end = None;
     let mut may_have_run = false;
-    for attempt in (1..=MINT_ATTEMPTS_MAX).take_while(|_| state.core.clock.moment() < lapses) {
+    for attempt in 1..=MINT_ATTEMPTS_MAX {
+        if state.core.clock.moment() >= lapses {
+            return Ok(None);
+        }
+
         let command = {
             let (user, key, content) = (user.to_owned(), key.clone(), content.clone());
             let id = new_id(state, end);
@@ -152,10 +157,10 @@ async fn store(
                 return Err(reused_key(*id));
             }
             (Verdict::Done, Some(ChatReply::Sent { id, new: true, .. })) if is_hidden => {
-                return move_above_mark(state, user, key, *id, content, bounds, lapses).await;
+                return move_above_mark(state, user, key, *id, content, bounds, lapses).await.map(Some);
             }
             (Verdict::Done, Some(ChatReply::Sent { id, .. })) => {
-                return stored(*id, written);
+                return stored(*id, written).map(Some);
             }
             (_, Some(ChatReply::Page(last))) => {
                 // An id from a client is in the way only at a replica of an earlier release, which then refuses again.

@@ -65,6 +65,13 @@ pub(super) enum Ran<V: Vnode> {
     Lost(Lost),
 }
 
+/// A node whose answer is outstanding.
+struct AskedNode {
+    node: NodeId,
+    /// It was known beforehand that only others reach it.
+    by_relay: bool,
+}
+
 /// Where a command has run, and its result.
 struct CommandResult<V: Vnode> {
     replica: usize,
@@ -392,7 +399,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         }
 
         let mut asked = SmallVec::new();
-        let mut waits_for: SmallVec<[NodeId; 5]> = SmallVec::new();
+        let mut waits_for: SmallVec<[AskedNode; 3]> = SmallVec::new();
         let mut last_asked = node.id;
         let mut late_at = command.deadline;
         let mut did_nothing = None;
@@ -411,7 +418,8 @@ impl<V: Vnode> KeyRequest<'_, V> {
                         node.peers.command_latencies.command_hedge_delay(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
 
-                    waits_for.push(entry.node);
+                    let by_relay = node.peers.detours.contains(entry.node);
+                    waits_for.push(AskedNode { node: entry.node, by_relay });
                     asked.push(Box::pin(async move {
                         (replica, again, self.run_following(*entry, complete_only, command, again).await)
                     }));
@@ -424,14 +432,19 @@ impl<V: Vnode> KeyRequest<'_, V> {
                     let answered = timeout(wait_max.min(LOOK_INTERVAL), next_answer(&mut asked)).await;
                     if let Ok(Some((replica, ..))) = &answered {
                         let of = preflist.get(*replica).map(|entry| entry.node);
-                        waits_for.retain(|node| Some(*node) != of);
+                        waits_for.retain(|asked| Some(asked.node) != of);
                     }
 
                     match answered {
                         // Another replica is about to be asked, so this request needs no fallback.
                         Err(_) if wait_max > LOOK_INTERVAL && hurries && command.hedges() => {}
                         Err(_) if wait_max > LOOK_INTERVAL => {
-                            node.peers.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
+                            if self.should_repeat_by_relay(command, &waits_for) {
+                                command.lost.store(true, Ordering::Relaxed);
+                                return Err(Verdict::Unknown);
+                            }
+                            let others = waits_for.iter().map(|asked| asked.node).filter(|of| *of != node.id);
+                            node.peers.awaited.note(others);
                         }
                         Ok(Some((replica, again, (at, ran)))) => match ran {
                             Ran::Done { reply, changed, durable } => {
@@ -475,6 +488,19 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 }
             }
         }
+    }
+
+    /// Whether all outstanding requests went on paths that have turned out to be broken. Their connections are given up
+    /// only after seconds, so a command that may run twice does not wait for that.
+    fn should_repeat_by_relay(&self, command: &Command<'_, V>, waits_for: &[AskedNode]) -> bool {
+        let detours = &self.service.0.node.peers.detours;
+        let is_cut_off = |asked: &AskedNode| !asked.by_relay && detours.contains(asked.node);
+
+        !waits_for.is_empty()
+            && waits_for.iter().all(is_cut_off)
+            && !command.is_read()
+            && command.again().is_some()
+            && !planted(Mutant::WaitOnBrokenPath)
     }
 
     /// Asks one replica, and follows the partition if it has moved.
