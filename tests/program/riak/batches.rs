@@ -62,6 +62,36 @@ async fn a_pipeline_keeps_the_order_of_each_key() {
 }
 
 #[actix_rt::test]
+async fn a_pipeline_keeps_its_order_across_both_paths() {
+    let (served, client) = served().await;
+    let large = "x".repeat(5000);
+    put(&client, "/riak/b/large", &[], &large).await;
+
+    // Some groups take the fast path. A delete sends its group to the router, and a failure is written in another way.
+    let (mut requests, mut expected) = (Vec::new(), Vec::new());
+    for number in 0..300 {
+        let key = format!("/buckets/b/keys/{}", number % 7);
+        requests.extend([raw(&format!("PUT {key}"), &number.to_string()), raw("GET /riak/b/large", "")]);
+        expected.extend([(204, String::new()), (200, large.clone())]);
+
+        if number % 60 == 59 {
+            requests.extend([raw(&format!("DELETE {key}"), ""), raw(&format!("GET {key}"), "")]);
+            expected.extend([(204, String::new()), (404, "not found\n".to_owned())]);
+        } else if number % 25 == 0 {
+            requests.push(raw("GET /riak/b/none", ""));
+            expected.push((404, "not found\n".to_owned()));
+        } else {
+            // Some clients send an empty line after a request.
+            requests.push(raw(&format!("GET {key}"), "") + if number % 9 == 0 { "\r\n" } else { "" });
+            expected.push((200, number.to_string()));
+        }
+    }
+
+    assert_eq!(pipeline(&served, &requests).await, expected);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
 async fn a_slow_reader_gets_its_answers_in_order() {
     let (served, client) = served().await;
     let value = |key: usize| key.to_string().repeat(8000);

@@ -1,13 +1,13 @@
 //! The most frequent requests of built-in modules, answered without the router and the types of the HTTP library. For
 //! a small read these cost more than the read itself.
 //!
-//! A request is *plain* if it has arrived whole and alone, needs no CORS, and its login is granted at once. A module
+//! A request is *plain* if it has arrived whole, needs no CORS, and its login is granted at once. A module
 //! may decline any, which then takes the usual route. So both ways must give the same answer.
 
 use crate::security::Login;
 use actix_http::ServiceConfig;
 use actix_web::HttpResponse;
-use actix_web::body::MessageBody;
+use actix_web::body::{BodySize, MessageBody};
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::{Bytes, BytesMut};
@@ -178,6 +178,16 @@ impl Answer {
         match self {
             Self::Parts(parts) => parts.status,
             Self::Response(response) => response.status(),
+        }
+    }
+
+    pub(super) fn body_bytes(&self) -> usize {
+        match self {
+            Self::Parts(parts) => parts.body.len(),
+            Self::Response(response) => match response.body().size() {
+                BodySize::Sized(bytes) => bytes as usize,
+                BodySize::None | BodySize::Stream => 0,
+            },
         }
     }
 

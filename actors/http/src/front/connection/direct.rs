@@ -3,6 +3,8 @@
 //! first other request the library takes the connection over, and keeps it. [Plain](crate::front::plain)
 //! requests take a shorter way still.
 
+mod plain_group;
+
 use super::head::{self, NotPlain, Reading, Simple};
 use super::pipeline::{self, Key, Pipelines};
 use super::{Connection, HELD_BYTES_MAX};
@@ -121,7 +123,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let answered = 'answered: {
             let mut headers = [const { MaybeUninit::uninit() }; PLAIN_HEADERS_MAX];
             let mut request = match head::read_plain(&bytes, &mut headers) {
-                Ok(request) => request,
+                Ok((request, length)) if length == bytes.len() => request,
+                Ok(_) => break 'answered Err(NotPlain::Several),
                 Err(why) => break 'answered Err(why),
             };
             let Some((admission, work)) =
@@ -137,6 +140,9 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let later = std::mem::replace(&mut self.buffered, bytes);
         let (_sending, answer) = match answered {
             Ok(answered) => answered,
+            Err(NotPlain::Several) => {
+                return Box::pin(self.serve_plain_group(pipelines, &**routes, codec, peer)).await;
+            }
             Err(why) => return Ok(Err(why)),
         };
         self.consume(self.buffered.len());
@@ -217,8 +223,17 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     }
 
     /// Sends the output whenever `work` has to wait. It also reads on, to notice that the client has gone.
-    async fn while_writing<T>(
+    fn while_writing<T>(
         &mut self,
+        work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
+    ) -> impl Future<Output = io::Result<T>> {
+        self.while_reading_up_to(HELD_BYTES_MAX, work)
+    }
+
+    /// The same, with a limit for the buffered input.
+    async fn while_reading_up_to<T>(
+        &mut self,
+        held_bytes_max: usize,
         mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
     ) -> io::Result<T> {
         poll_fn(|context| {
@@ -226,7 +241,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 return Poll::Ready(Ok(done));
             }
             ready!(Pin::new(&mut *self).poll_flush(context))?;
-            while !self.ended && self.buffered.len() < HELD_BYTES_MAX {
+            while !self.ended && self.buffered.len() < held_bytes_max {
                 ready!(self.poll_fill(context))?;
             }
             Poll::Pending
@@ -235,13 +250,19 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     }
 
     async fn answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
+        self.add_answer(codec, response).await?;
+        self.flush().await
+    }
+
+    /// The end of the answer may remain in the output.
+    async fn add_answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
         let exchange = self.exchange();
         if !exchange.is_broken.get()
             && self.while_writing(pin!(exchange.write_answer(codec, response))).await?.is_err()
         {
             exchange.is_broken.set(true);
         }
-        self.flush().await
+        Ok(())
     }
 
     /// Closing with requests unread would reset the connection, and the client would lose earlier answers.

@@ -120,20 +120,23 @@ pub(super) fn first_segment(bytes: &[u8]) -> &[u8] {
 #[derive(PartialEq, Eq)]
 pub(super) enum NotPlain {
     Part,
+    /// They begin with one, and more follows.
+    Several,
     Other,
 }
 
+/// Reads the plain request with which the bytes begin. Also returns its length with the body.
 pub(super) fn read_plain<'headers, 'bytes: 'headers>(
     bytes: &'bytes [u8],
     headers: &'headers mut [MaybeUninit<Header<'bytes>>],
-) -> Result<PlainRequest<'headers>, NotPlain> {
+) -> Result<(PlainRequest<'headers>, usize), NotPlain> {
     let mut parsed = Request::new(&mut []);
-    let (body, announced) = match parse(&mut parsed, bytes, headers) {
+    let body = match parse(&mut parsed, bytes, headers) {
         Ok(Reading::Whole(Head {
             bytes: head,
             body: Body::Bytes(length @ ..=PLAIN_BODY_BYTES_MAX),
             instead: None,
-        })) => (&bytes[head..], length as usize),
+        })) => head..head + length as usize,
         Ok(Reading::Part) => return Err(NotPlain::Part),
         _ => return Err(NotPlain::Other),
     };
@@ -153,15 +156,14 @@ pub(super) fn read_plain<'headers, 'bytes: 'headers>(
     // The library has rules of its own for other characters, such as `#`.
     let target =
         parsed.path.filter(|target| target.starts_with('/') && is_usual(target)).ok_or(NotPlain::Other)?;
-    if body.len() > announced || parsed.headers.iter().any(is_special) {
+    if parsed.headers.iter().any(is_special) {
         return Err(NotPlain::Other);
     }
-    if body.len() < announced {
-        return Err(NotPlain::Part);
-    }
 
+    let length = body.end;
+    let body = bytes.get(body).ok_or(NotPlain::Part)?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    Ok(PlainRequest { method, path, query, headers: Headers::of(parsed.headers), body, user: None })
+    Ok((PlainRequest { method, path, query, headers: Headers::of(parsed.headers), body, user: None }, length))
 }
 
 /// Whether a target has only characters that are valid in paths and in queries.

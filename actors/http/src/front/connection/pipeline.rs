@@ -51,8 +51,13 @@ pub(crate) struct Group {
 impl Pipelines {
     /// Reads the request with which the bytes begin, if it may overlap.
     pub(super) fn read(&self, bytes: &[u8]) -> Simple<Key> {
+        head::read_simple(bytes, |path| self.key_of(path))
+    }
+
+    /// The key in a path, if requests for it may overlap with others.
+    pub(super) fn key_of(&self, path: &str) -> Option<Key> {
         let mut functions = self.state.modules.keys_of_paths.iter().enumerate();
-        head::read_simple(bytes, |path| functions.find_map(|(number, key_of)| Some((number, key_of(path)?))))
+        functions.find_map(|(number, key_of)| Some((number, key_of(path)?)))
     }
 
     /// An encoder of answers that keep the connection open. The library takes that from the last request that it read.
