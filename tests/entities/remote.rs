@@ -1,16 +1,21 @@
 //! The client for other processes, against a real node. tests/drills/box_office.py runs it through kills.
 
+use futures_util::future::join_all;
 use ringwork::entities::*;
 use ringwork::server::{Served, serve};
-use ringwork::settings::Settings;
+use ringwork::settings::{Override, Settings, Sources};
 use ringwork_client::{Remote, RemoteEntities, RemoteError};
 use ringwork_test_support::address::own_address;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
@@ -166,6 +171,115 @@ async fn a_lost_answer_is_unknown_and_its_repeat_takes_effect_once() {
         assert_eq!(purses.at("ann").deposit(100).await, Ok(10 + 100 * count));
     }
     node.stop().await.unwrap();
+}
+
+/// What a proxy has seen, and whether it still passes anything on.
+#[derive(Default)]
+struct Traffic {
+    connections: AtomicUsize,
+    by_leader: AtomicUsize,
+    passed_on: AtomicUsize,
+    hangs: AtomicBool,
+}
+
+/// Counts the answers of a node by whether it leads their key.
+async fn counting(node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
+    async fn count(mut answers: OwnedReadHalf, mut client: OwnedWriteHalf, traffic: &Traffic) -> Option<()> {
+        let mut bytes = vec![0; 4096];
+        loop {
+            let length = answers.read(&mut bytes).await.ok().filter(|length| *length > 0)?;
+            if traffic.hangs.load(SeqCst) {
+                return std::future::pending().await;
+            }
+
+            if let Some((_, rest)) =
+                String::from_utf8_lossy(&bytes[..length]).split_once("ringwork-placement:")
+            {
+                let words = Vec::from_iter(rest.split_whitespace());
+                (if words[1] == words[2] { &traffic.by_leader } else { &traffic.passed_on })
+                    .fetch_add(1, SeqCst);
+            }
+            client.write_all(&bytes[..length]).await.ok()?;
+        }
+    }
+
+    let listener = TcpListener::bind(own_address()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let traffic = traffic.clone();
+            traffic.connections.fetch_add(1, SeqCst);
+
+            tokio::spawn(async move {
+                let (mut sent, client) = client.into_split();
+                let (answers, mut requests) = TcpStream::connect(node).await.unwrap().into_split();
+                tokio::select! {
+                    _ = tokio::io::copy(&mut sent, &mut requests) => {}
+                    _ = count(answers, client, &traffic) => {}
+                }
+            });
+        }
+    });
+    address
+}
+
+async fn three_nodes(directory: &Path) -> Vec<Served> {
+    let seeds = [(); 3].map(|()| own_address());
+    let start = async |(number, address)| {
+        let overrides = vec![Override::from_assignment("cluster.automatic=true").unwrap()];
+        let mut settings = Settings::load(&Sources { overrides, ..Sources::default() }).unwrap().settings;
+        settings.node.name = format!("n{number}");
+        settings.node.data_dir = directory.join(&settings.node.name);
+        settings.http.address = own_address();
+        settings.cluster.address = address;
+        settings.cluster.seeds = seeds.map(|seed| seed.to_string()).into();
+        settings.cluster.ring_size = 12;
+
+        let node = serve(&settings, Modules::default().entity::<Purse>()).await.unwrap();
+        node.until_ready().await;
+        node
+    };
+    join_all(seeds.into_iter().enumerate().map(start)).await
+}
+
+#[actix_rt::test]
+async fn calls_go_to_the_leader_unless_its_address_hangs() {
+    const KEYS: usize = 60;
+
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = three_nodes(directory.path()).await;
+    let traffic = [(); 3].map(|()| Arc::<Traffic>::default());
+    let proxies = nodes.iter().zip(&traffic).map(|(node, traffic)| counting(node.address(), traffic.clone()));
+    let purses = purses_at(&join_all(proxies).await);
+
+    let mut cents = 0;
+    let mut deposit_in_all = async || {
+        cents += 1;
+        for key in 0..KEYS {
+            assert_eq!(purses.at(key.to_string()).deposit(1).await, Ok(cents));
+        }
+    };
+
+    // The leaders of a new cluster still move.
+    for round in 0.. {
+        deposit_in_all().await;
+        let by_leader = traffic.each_ref().map(|it| it.by_leader.swap(0, SeqCst));
+        let passed_on = traffic.each_ref().map(|it| it.passed_on.swap(0, SeqCst));
+        if passed_on == [0; 3] && !by_leader.contains(&0) {
+            break;
+        }
+
+        assert!(round < 60, "leaders have got {by_leader:?} calls, and other nodes {passed_on:?}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+
+    // Each attempt that hangs costs its connection. A call may also get there when another node is slow.
+    traffic[0].hangs.store(true, SeqCst);
+    traffic[0].connections.store(0, SeqCst);
+    deposit_in_all().await;
+    assert!(traffic[0].connections.load(SeqCst) < KEYS / 10, "an address that hangs keeps getting calls");
+
+    join_all(nodes.into_iter().map(async |node| node.stop().await.unwrap())).await;
 }
 
 #[actix_rt::test]

@@ -3,11 +3,14 @@
 use crate::error::RemoteError;
 use crate::events::RemoteFollower;
 use crate::nodes::{self, DEFAULT_WITHIN, Failure, Miss, Remote, wrong};
+use crate::placement::Hint;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
-use reqwest::{RequestBuilder, StatusCode, Url};
+use reqwest::{RequestBuilder, Response, StatusCode, Url};
+use ringwork_core::ring::KeyHash;
 use ringwork_entity::entities::traceparent;
 use ringwork_entity::generated::internal::{
-    DEFAULTS_HEADER, has_non_finite_number, header_of_defaults, outer_traceparent, without_last_default,
+    DEFAULTS_HEADER, PLACEMENT_HEADER, has_non_finite_number, header_of_defaults, outer_traceparent,
+    without_last_default,
 };
 use ringwork_entity::generated::{Entity, Message, Target};
 use serde::de::DeserializeOwned;
@@ -163,12 +166,21 @@ impl Prepared {
 
     async fn repeat_as_it_is(&self, idempotency_key: &str, within: Duration) -> Result<Vec<u8>, Failure> {
         let attempt = |node: Url, within| self.attempt(self.request(&node, idempotency_key, within));
-        self.to.remote.repeat(within, attempt).await
+        let key = KeyHash::of(self.entity, self.to.key.as_bytes());
+        self.to.remote.repeat(Some(key), within, attempt).await
+    }
+
+    async fn attempt(&self, request: Result<RequestBuilder, Miss>) -> Result<(Vec<u8>, Option<Hint>), Miss> {
+        let request =
+            if self.to.remote.has_choice() { request?.header(PLACEMENT_HEADER, "?1") } else { request? };
+        let response = request.send().await?;
+
+        let hint = response.headers().get(PLACEMENT_HEADER).and_then(|header| Hint::parse(header.as_bytes()));
+        Ok((self.reply_in(response).await?, hint))
     }
 
     /// Returns the JSON of the method's reply, with the `Ok` or `Err` that its route leaves out.
-    async fn attempt(&self, request: Result<RequestBuilder, Miss>) -> Result<Vec<u8>, Miss> {
-        let response = request?.send().await?;
+    async fn reply_in(&self, response: Response) -> Result<Vec<u8>, Miss> {
         let status = response.status();
         if status == StatusCode::OK {
             nodes::require_type(&response, "application/json")?;

@@ -2,6 +2,7 @@
 
 use crate::error::RemoteError;
 use crate::nodes::{self, DEFAULT_WITHIN, Miss, Remote};
+use futures_util::TryFutureExt;
 use reqwest::{Response, StatusCode, Url};
 use ringwork_core::internal::server_events::{Block, EventParser};
 use ringwork_entity::entities::Event;
@@ -99,9 +100,12 @@ impl RemoteFollower {
 
     async fn connect(&mut self) -> Result<(), RemoteError> {
         let Self { remote, entity, key, last_id, .. } = &*self;
-        let open =
-            |node: Url, _| Stream::open(remote, nodes::route(&node, [entity, key, "events"]), *last_id);
-        let (stream, start) = remote.repeat(DEFAULT_WITHIN, open).await.map_err(|failure| failure.error)?;
+        let open = |node: Url, _| {
+            let route = nodes::route(&node, [entity, key, "events"]);
+            Stream::open(remote, route, *last_id).map_ok(|opened| (opened, None))
+        };
+        let opened = remote.repeat(None, DEFAULT_WITHIN, open).await;
+        let (stream, start) = opened.map_err(|failure| failure.error)?;
 
         self.stream = Some(stream);
         self.last_id.get_or_insert(start);

@@ -31,6 +31,7 @@ mod call;
 mod error;
 mod events;
 mod nodes;
+mod placement;
 
 pub use call::{RemoteCall, RemoteEntities, RemoteKey};
 pub use error::RemoteError;

@@ -1,17 +1,19 @@
 //! The nodes of a cluster, and how a request is repeated at them until one answers.
 
 use crate::error::RemoteError;
+use crate::placement::{Hint, Placement};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Client, Response, Url};
 use ringwork_core::internal::backoff::{Backoff, jittered};
+use ringwork_core::ring::KeyHash;
 use ringwork_net::certificates;
 use serde::Deserialize;
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -43,8 +45,9 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub struct Remote {
     pub(crate) client: Client,
     urls: Arc<[Url]>,
-    /// The position of the node that is asked first. It is the one that has last answered.
+    /// The position of the node that is asked first if the key's leader is not known. It changes when that one fails.
     preferred: Arc<AtomicUsize>,
+    placement: Arc<Mutex<Placement>>,
 }
 
 /// See [`Remote::builder`].
@@ -96,7 +99,13 @@ impl RemoteBuilder {
 
         // Clients begin at different nodes, which spreads their load.
         let first = getrandom::u32().map_err(wrong)? as usize % urls.len();
-        Ok(Remote { client: client.build().map_err(wrong)?, urls, preferred: Arc::new(first.into()) })
+        let placement = Arc::new(Mutex::new(Placement::new(urls.len())));
+        Ok(Remote {
+            client: client.build().map_err(wrong)?,
+            urls,
+            preferred: Arc::new(first.into()),
+            placement,
+        })
     }
 }
 
@@ -248,9 +257,31 @@ impl Remote {
         self.preferred.store((self.preferred.load(Relaxed) + 1) % self.urls.len(), Relaxed);
     }
 
-    /// Makes attempts at one node after the other. Each gets the node's URL, and the deadline for that node.
-    pub(crate) async fn repeat<T, F: Future<Output = Result<T, Miss>>>(
+    /// Whether there are several addresses to choose from.
+    pub(crate) fn has_choice(&self) -> bool {
+        self.urls.len() > 1
+    }
+
+    fn placement(&self) -> MutexGuard<'_, Placement> {
+        self.placement.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The attempts have begun at the position `first`, and the one at `position` has got the reply.
+    fn note_reply(&self, first: usize, position: usize, learned: Option<(KeyHash, Hint)>) {
+        if position != first {
+            self.preferred.store(position, Relaxed);
+            self.placement().avoid(first, now());
+        }
+        if let Some((key, hint)) = learned {
+            self.placement().learn(position, &key, &hint, now());
+        }
+    }
+
+    /// Makes attempts at one node after the other, beginning with the leader of the key if that is known. Each gets the
+    /// node's URL, and the deadline for that node.
+    pub(crate) async fn repeat<T, F: Future<Output = Result<(T, Option<Hint>), Miss>>>(
         &self,
+        key: Option<KeyHash>,
         within: Duration,
         attempt: impl Fn(Url, Duration) -> F,
     ) -> Result<T, Failure> {
@@ -263,7 +294,8 @@ impl Remote {
         let deadline = now() + within;
         let margin = ANSWER_WITHIN.min(within / 8);
         let nodes = self.urls.len();
-        let first = self.preferred.load(Relaxed);
+        let leader = key.and_then(|key| self.placement().choose(&key, now()));
+        let first = leader.unwrap_or_else(|| self.preferred.load(Relaxed));
         let mut hedge_after = HEDGE_AFTER.min(within / 4);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
 
@@ -281,8 +313,8 @@ impl Remote {
                 biased;
                 Some((position, result)) = running.next() => {
                     let miss = match result {
-                        Ok(reply) => {
-                            self.preferred.store(position, Relaxed);
+                        Ok((reply, hint)) => {
+                            self.note_reply(first, position, key.zip(hint));
                             return Ok(reply);
                         }
                         Err(miss) => miss,

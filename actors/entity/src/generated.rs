@@ -36,6 +36,7 @@ pub mod internal {
     pub use crate::error::EntityError;
     pub use crate::service::catalog::OpenEntity;
     pub use crate::service::routes::index::{IndexRoute, TermField};
+    pub use crate::service::routes::placement::PLACEMENT_HEADER;
     pub use crate::service::routes::{DEFAULTS_HEADER, Registered};
     pub use ringwork_core::module::entries::decode;
     pub use ringwork_core::wire::WireError;

@@ -1,6 +1,7 @@
 //! The HTTP routes of methods: `POST /NAME/{key}/METHOD` with a JSON object, or `GET` with a query for `&self`.
 
 pub(crate) mod index;
+pub(crate) mod placement;
 pub(crate) mod plain;
 
 use crate::call::api::client::{Entities, Key, Request, WITHIN_MAX};
@@ -8,16 +9,18 @@ use crate::call::api::defaults::Path;
 use crate::call::api::entity::Entity;
 use crate::call::api::flow::Workflow;
 use crate::call::api::method::{Allow, Handle, Method, TellPresence};
+use crate::call::routing::caller::Caller;
 use crate::call::wire::encoding::{self, arguments_as_written};
 use crate::error::EntityError;
 use crate::service::admin;
 use crate::store::rows::KEY_BYTES_MAX;
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
 use index::IndexRoute;
+use placement::PLACEMENT_HEADER;
 use ringwork_core::internal::value;
 use ringwork_http::front::arguments::{Form, from_query as arguments_in_query};
 use ringwork_http::front::guest::Guest;
@@ -425,7 +428,20 @@ async fn call<M: Routed>(
             format!("{DEFAULTS_HEADER} is a list of lists of names in JSON"),
         )
     })?;
-    carry_out::<M>(call, input::idempotency_key(&request)?, typed, &body).await.map(response)
+    let mut response = response(carry_out::<M>(call, input::idempotency_key(&request)?, typed, &body).await?);
+
+    // Visitors learn nothing about the cluster.
+    if guest.is_none() && request.headers().contains_key(PLACEMENT_HEADER) {
+        add_placement(&mut response, &request, &entities.caller, M::Entity::NAME);
+    }
+    Ok(response)
+}
+
+fn add_placement(response: &mut HttpResponse, request: &HttpRequest, caller: &Caller, entity: &str) {
+    let key = input::path_segment(request, 1, "key").ok();
+    if let Some(placement) = key.and_then(|key| placement::of_key(caller, entity, &key)) {
+        response.headers_mut().insert(const { HeaderName::from_static(PLACEMENT_HEADER) }, placement);
+    }
 }
 
 /// Returns the reply as JSON.

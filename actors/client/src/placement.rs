@@ -1,0 +1,84 @@
+//! Which of the client's addresses has the leader of a key. It is learned from answers, and is only a hint: any node
+//! passes a call on. This module chooses the address for the first attempt, and sends nothing.
+
+use ringwork_core::ids::Partition;
+use ringwork_core::ring::{KeyHash, RingSize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An address that has failed is left out for this long. Then one call tries it again.
+const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// After this time without an answer, another node may have taken an address over.
+const KNOWN_FOR: Duration = Duration::from_secs(60);
+
+/// What a node has said about itself and a key.
+pub(crate) struct Hint {
+    size: RingSize,
+    node: u128,
+    leader: u128,
+}
+
+impl Hint {
+    /// A later release may add words.
+    pub(crate) fn parse(header: &[u8]) -> Option<Self> {
+        let id = |word: &str| u128::from_str_radix(&word.replace('-', ""), 16).ok();
+        let mut words = str::from_utf8(header).ok()?.split_ascii_whitespace();
+
+        let size = words.next()?.parse::<u32>().ok()?.try_into().ok()?;
+        Some(Self { size, node: id(words.next()?)?, leader: id(words.next()?)? })
+    }
+}
+
+#[derive(Clone, Default)]
+struct Address {
+    /// The node that has last answered there, and when.
+    node: Option<(u128, Instant)>,
+    /// It is set from a failure, or from a first try, until a node answers there.
+    avoided_until: Option<Instant>,
+}
+
+pub(crate) struct Placement {
+    addresses: Vec<Address>,
+    size: Option<RingSize>,
+    /// The size of the ring bounds it.
+    leaders: BTreeMap<Partition, u128>,
+}
+
+impl Placement {
+    pub(crate) fn new(addresses: usize) -> Self {
+        Self { addresses: vec![Address::default(); addresses], size: None, leaders: BTreeMap::new() }
+    }
+
+    /// The position of the address to ask first. `None` if any will do.
+    pub(crate) fn choose(&mut self, key: &KeyHash, now: Instant) -> Option<usize> {
+        let leader = *self.leaders.get(&self.size?.partition_of(key))?;
+        let has_leader = |address: &Address| address.node.is_some_and(|(node, _)| node == leader);
+        let is_in_doubt = |address: &Address| address.node.is_none_or(|(_, at)| now >= at + KNOWN_FOR);
+        let is_usable = |address: &Address| address.avoided_until.is_none_or(|until| now >= until);
+
+        // If no address is known to have the leader, it may be at one that has not answered lately.
+        let is_listed = self.addresses.iter().any(has_leader);
+        let is_wanted =
+            |address: &Address| if is_listed { has_leader(address) } else { is_in_doubt(address) };
+        let position = self.addresses.iter().position(|address| is_wanted(address) && is_usable(address))?;
+
+        // An address that may hang delays only one call.
+        if !is_listed || self.addresses[position].avoided_until.is_some() {
+            self.avoid(position, now);
+        }
+        Some(position)
+    }
+
+    pub(crate) fn avoid(&mut self, position: usize, now: Instant) {
+        self.addresses[position].avoided_until = Some(now + AVOIDED_FOR);
+    }
+
+    pub(crate) fn learn(&mut self, position: usize, key: &KeyHash, hint: &Hint, now: Instant) {
+        if self.size.replace(hint.size) != Some(hint.size) {
+            self.leaders.clear();
+        }
+        self.leaders.insert(hint.size.partition_of(key), hint.leader);
+        self.addresses[position] = Address { node: Some((hint.node, now)), avoided_until: None };
+    }
+}
