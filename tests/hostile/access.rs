@@ -262,6 +262,32 @@ fn only_the_last_answer_of_a_pipeline_closes() {
 }
 
 #[test]
+fn a_stored_page_is_sandboxed_on_each_path() {
+    run(async {
+        let node = Secured::start();
+        let bob = node.add_user("kv.get", "default/pages").await;
+        let stored = ask(node.for_operator, &[], "PUT /buckets/pages/keys/k", json!("<script>")).await;
+        assert_eq!(stored.status, 204);
+
+        // The router checks a new login. Then single and pipelined requests take the fast path.
+        let get = request("GET", "/buckets/pages/keys/k", &[("authorization", &bob)], b"");
+        for count in [1, 1, 3] {
+            let mut client = Connection::open(node.server.address).await;
+            client.write(&get.repeat(count)).await;
+            for _ in 0..count {
+                let answer = client.answer().await.unwrap();
+                let policy = answer.header("content-security-policy").unwrap_or_default();
+                assert!(
+                    answer.status == 200 && policy.starts_with("sandbox"),
+                    "{} {policy:?}",
+                    answer.status
+                );
+            }
+        }
+    });
+}
+
+#[test]
 fn the_search_hook_needs_a_grant_on_the_index() {
     run(async {
         let node = Secured::start();

@@ -49,6 +49,9 @@ use ringwork_server::modules::{Needed, Route};
 /// Maximum body size on routes that take no object.
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 
+/// With this policy, a browser runs a stored page as if it came from another site. So it cannot use the viewer's login.
+const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
+
 /// The size of one read from a connection, or slightly more.
 const READ_BYTES: usize = 128 * 1024;
 
@@ -191,10 +194,8 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .configure(super::bucket_types::routes);
 }
 
-/// A browser runs a stored page as if it came from another site, so it cannot use the viewer's login here.
 fn sandboxed(mut response: HttpResponse) -> HttpResponse {
-    let policy = HeaderValue::from_static("sandbox allow-scripts allow-forms allow-popups allow-downloads");
-    response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
     response
 }
 
