@@ -7,7 +7,7 @@
 use crate::security::Login;
 use actix_http::ServiceConfig;
 use actix_web::HttpResponse;
-use actix_web::body::{BodySize, MessageBody};
+use actix_web::body::MessageBody;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::{Bytes, BytesMut};
@@ -178,16 +178,6 @@ impl Answer {
         match self {
             Self::Parts(parts) => parts.status,
             Self::Response(response) => response.status(),
-        }
-    }
-
-    pub(super) fn body_bytes(&self) -> usize {
-        match self {
-            Self::Parts(parts) => parts.body.len(),
-            Self::Response(response) => match response.body().size() {
-                BodySize::Sized(bytes) => bytes as usize,
-                BodySize::None | BodySize::Stream => 0,
-            },
         }
     }
 

@@ -250,19 +250,13 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     }
 
     async fn answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
-        self.add_answer(codec, response).await?;
-        self.flush().await
-    }
-
-    /// The end of the answer may remain in the output.
-    async fn add_answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
         let exchange = self.exchange();
         if !exchange.is_broken.get()
             && self.while_writing(pin!(exchange.write_answer(codec, response))).await?.is_err()
         {
             exchange.is_broken.set(true);
         }
-        Ok(())
+        self.flush().await
     }
 
     /// Closing with requests unread would reset the connection, and the client would lose earlier answers.

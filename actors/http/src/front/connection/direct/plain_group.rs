@@ -5,19 +5,21 @@ use super::PLAIN_HEADERS_MAX;
 use crate::front::admission::{PlainAdmission, Sending};
 use crate::front::connection::head::{self, NotPlain, Simple};
 use crate::front::connection::pipeline::{Key, OUTPUT_BYTES_MAX, Pipelines};
-use crate::front::connection::{Connection, HELD_BYTES_MAX};
+use crate::front::connection::{Connection, Exchange, HELD_BYTES_MAX};
 use crate::front::plain::{Answer, PlainRequest, PlainRoutes};
 use actix_http::ServiceConfig;
 use actix_http::h1::Codec;
-use bytes::BytesMut;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use futures_util::{Stream, StreamExt};
 use httparse::Header;
 use ringwork_cluster::request::in_key_order;
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::task::Poll;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 type HeaderSpace<'bytes> = [MaybeUninit<Header<'bytes>>; PLAIN_HEADERS_MAX];
@@ -55,29 +57,48 @@ impl<'a> PlainGroup<'a> {
     }
 }
 
-/// What is left to do when all requests of a group have ended.
-#[derive(Default)]
-struct Answers {
-    /// The requests must go on while the client does not read. So an answer that might have to wait for the client is
-    /// put aside, with all later ones.
-    put_aside: Vec<Answer>,
-    unflushed: Vec<Sending>,
-    body_bytes: usize,
-}
+/// Adds the answers to the output in their order, as fast as the client reads them. Keep the result until they are
+/// flushed.
+async fn write_answers(
+    running: &mut (impl Stream<Item = (Sending, Answer)> + Unpin),
+    exchange: &Exchange,
+    config: &ServiceConfig,
+    codec: &mut Codec,
+) -> Vec<Sending> {
+    let mut ended = VecDeque::new();
+    let mut unflushed = Vec::new();
+    let mut body_bytes = 0;
 
-impl Answers {
-    /// Takes the next answer in the order of the requests.
-    fn add(&mut self, (sending, answer): (Sending, Answer), config: &ServiceConfig, output: &mut BytesMut) {
-        self.unflushed.push(sending);
-        self.body_bytes += answer.body_bytes();
+    loop {
+        let next = if ended.is_empty() { running.next().await } else { ended.pop_front() };
+        let Some((sending, answer)) = next else { break };
+        unflushed.push(sending);
 
         match answer {
-            Answer::Parts(parts) if self.put_aside.is_empty() && output.len() < OUTPUT_BYTES_MAX => {
-                parts.write(config, output);
+            _ if exchange.is_broken.get() => {}
+            Answer::Parts(parts) if exchange.output.borrow().len() < OUTPUT_BYTES_MAX => {
+                body_bytes += parts.body.len();
+                parts.write(config, &mut exchange.output.borrow_mut());
             }
-            answer => self.put_aside.push(answer),
+            answer => {
+                // The later requests must go on while the client does not read.
+                let mut writing = pin!(exchange.write_answer(codec, answer.into_response().into()));
+                let written = poll_fn(|context| {
+                    while let Poll::Ready(Some(later)) = running.poll_next_unpin(context) {
+                        ended.push_back(later);
+                    }
+                    writing.as_mut().poll(context)
+                });
+                match written.await {
+                    Ok(bytes) => body_bytes += bytes,
+                    Err(_) => exchange.is_broken.set(true),
+                }
+            }
         }
     }
+
+    exchange.overlap.set(exchange.overlap.get().after(body_bytes));
+    unflushed
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
@@ -91,17 +112,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
     ) -> io::Result<Result<(), NotPlain>> {
         // The requests borrow these bytes, and the connection reads on meanwhile.
         let bytes = std::mem::take(&mut self.buffered);
-        let ran = self.run_plain_group(pipelines, routes, peer, &bytes).await?;
+        let ran = self.run_plain_group(pipelines, routes, codec, peer, &bytes).await?;
 
         let later = std::mem::replace(&mut self.buffered, bytes);
-        let Some((length_bytes, answers)) = ran else { return Ok(Err(NotPlain::Other)) };
+        let Some((length_bytes, _unflushed)) = ran else { return Ok(Err(NotPlain::Other)) };
         self.consume(length_bytes);
         self.buffered.extend_from_slice(&later);
-
-        self.exchange.overlap.set(self.exchange.overlap.get().after(answers.body_bytes));
-        for answer in answers.put_aside {
-            self.add_answer(codec, answer.into_response().into()).await?;
-        }
         self.flush().await.map(Ok)
     }
 
@@ -110,9 +126,10 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         &mut self,
         pipelines: &Pipelines,
         routes: &dyn PlainRoutes,
+        codec: &mut Codec,
         peer: Option<SocketAddr>,
         bytes: &[u8],
-    ) -> io::Result<Option<(usize, Answers)>> {
+    ) -> io::Result<Option<(usize, Vec<Sending>)>> {
         let exchange = self.exchange();
         let requests_max = exchange.overlap.get().requests_max(&pipelines.state.door);
         let mut spaces = vec![[MaybeUninit::uninit(); PLAIN_HEADERS_MAX]; requests_max];
@@ -130,17 +147,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let Some(calls) = calls.collect::<Option<Vec<_>>>() else { return Ok(None) };
 
         let mut running = FuturesOrdered::from_iter(in_key_order(group.keys.into_iter().zip(calls)));
-        let answer_all = async {
-            let mut answers = Answers::default();
-            while let Some(ended) = running.next().await {
-                answers.add(ended, &pipelines.config, &mut exchange.output.borrow_mut());
-            }
-            answers
-        };
 
         // What follows the group in these bytes is held, too.
         let room_bytes = HELD_BYTES_MAX.saturating_sub(bytes.len() - group.length_bytes);
-        let answers = self.while_reading_up_to(room_bytes, pin!(answer_all)).await?;
-        Ok(Some((group.length_bytes, answers)))
+        let writing = write_answers(&mut running, &exchange, &pipelines.config, codec);
+        let written = self.while_reading_up_to(room_bytes, pin!(writing)).await;
+
+        // A client may close the connection without reading. Its writes must not break off halfway then.
+        while running.next().await.is_some() {}
+        Ok(Some((group.length_bytes, written?)))
     }
 }
