@@ -270,7 +270,6 @@ impl Remote {
     fn note_reply(&self, first: usize, position: usize, learned: Option<(KeyHash, Hint)>) {
         if position != first {
             self.preferred.store(position, Relaxed);
-            self.placement().avoid(first, now());
         }
         if let Some((key, hint)) = learned {
             self.placement().learn(position, &key, &hint, now());
@@ -296,6 +295,7 @@ impl Remote {
         let nodes = self.urls.len();
         let leader = key.and_then(|key| self.placement().choose(&key, now()));
         let first = leader.unwrap_or_else(|| self.preferred.load(Relaxed));
+        let mut unanswered = Unanswered { remote: self, position: Some(first) };
         let mut hedge_after = HEDGE_AFTER.min(within / 4);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
 
@@ -312,6 +312,9 @@ impl Remote {
             tokio::select! {
                 biased;
                 Some((position, result)) = running.next() => {
+                    let has_answered = matches!(result, Ok(_) | Err(Miss::Final(_)));
+                    unanswered.position.take_if(|first| has_answered && *first == position);
+
                     let miss = match result {
                         Ok((reply, hint)) => {
                             self.note_reply(first, position, key.zip(hint));
@@ -341,6 +344,21 @@ impl Remote {
                 }
                 else => return Err(misses.into_failure()),
             }
+        }
+    }
+}
+
+/// Lets later calls avoid the address of a first attempt that has no answer when its call ends. The caller may also
+/// have dropped the call, at a deadline of its own.
+struct Unanswered<'a> {
+    remote: &'a Remote,
+    position: Option<usize>,
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(position) = self.position {
+            self.remote.placement().avoid(position, now());
         }
     }
 }
