@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds an archive in target/archive with the program, its man pages, its sources, the manual and the files of config/.
 #
-#   scripts/archive.sh [PROGRAM]     without PROGRAM it builds one with the profile dist
+#   scripts/archive.sh [PROGRAM]     without PROGRAM it builds one with scripts/pgo-build.sh
 set -euo pipefail
 program="${1:+$(realpath "$1")}"
 cd "$(dirname "$0")/.."
@@ -9,8 +9,8 @@ umask 022
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 if [ -z "$program" ]; then
-  cargo build --profile dist --locked --features s3,otel --bin ringwork
-  program="$target/dist/ringwork"
+  scripts/pgo-build.sh
+  program="$target/pgo/ringwork"
 fi
 name="ringwork-$("$program" --version | cut -d ' ' -f 2)-$(uname -m)-$(uname -s | tr '[:upper:]' '[:lower:]')"
 

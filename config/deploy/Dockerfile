@@ -2,12 +2,13 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
+RUN rustup component add llvm-tools
 # The caches keep the compiled dependencies between two builds, and all checkouts share them. Cargo compares only the
 # times of files, so without `touch` it could keep the code of another checkout. The locks let one build run at a time.
 RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry \
     --mount=type=cache,sharing=locked,id=ringwork-target,target=/source/target \
     find . -path ./target -prune -o -exec touch --no-create {} + \
-    && cargo build --profile dist --locked --features s3,otel --bin ringwork && cp target/dist/ringwork /ringwork
+    && scripts/pgo-build.sh && cp target/pgo/ringwork /ringwork
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/ringwork ringwork \

@@ -24,15 +24,12 @@ edition = "2024"
 [dependencies]
 library = {{ path = "vendor/library" }}
 
-[features]
-s3 = []
-otel = []
-
-[profile.dist]
-inherits = "release"
-
 [workspace]
 exclude = ["vendor"]
+"""
+# The real script takes an hour. Like that, this one leaves it to cargo what to compile again.
+PGO_BUILD = """#!/bin/sh
+cargo build --locked && install -D target/debug/ringwork target/pgo/ringwork
 """
 LONG_AGO_SECONDS = 1_000_000_000
 
@@ -41,6 +38,7 @@ def write_checkout(source: Path, name: str, release: str) -> None:
     """As Docker's COPY does, this leaves the files with the times that they had in the checkout."""
     files = {
         "Cargo.toml": MANIFEST.format(name=name),
+        "scripts/pgo-build.sh": PGO_BUILD,
         "src/main.rs": f'fn main() {{ print!("{release} {{}}", library::RELEASE) }}',
         "vendor/library/Cargo.toml": '[package]\nname = "library"\nedition = "2024"\n',
         "vendor/library/src/lib.rs": f'pub const RELEASE: &str = "{release}";',
@@ -49,11 +47,12 @@ def write_checkout(source: Path, name: str, release: str) -> None:
         (source / path).parent.mkdir(parents=True, exist_ok=True)
         (source / path).write_text(text)
         os.utime(source / path, (LONG_AGO_SECONDS, LONG_AGO_SECONDS))
+    (source / "scripts/pgo-build.sh").chmod(0o755)
 
 
 def image(deploy: Path, name: str) -> None:
     dockerfile = (deploy / "Dockerfile").read_text().replace("\\\n", " ")
-    [step] = re.findall(r"^RUN (.*cargo build.*)", dockerfile, re.MULTILINE)
+    [step] = re.findall(r"^RUN (--mount.*)", dockerfile, re.MULTILINE)
     command = re.sub(r"--mount=\S+", "", step).replace(f" /{name}", f" ../{name}")
 
     source = deploy.parent / "source"

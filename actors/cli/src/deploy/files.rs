@@ -1,6 +1,7 @@
 //! The files for each orchestrator, made from the templates beside this one. In a template, `@NAME@` stands for a
 //! value. A line that ends with ` #?MODULE` is only for programs with that module, and ` #?!MODULE` for the others.
-//! ` #?s3` and ` #?!s3` ask in the same way whether the archive is in a bucket.
+//! ` #?s3` asks in the same way whether the archive is in a bucket, and ` #?pgo` whether the program is ringwork's own,
+//! which has a script for profile-guided optimization.
 
 macro_rules! template {
     ($name:literal) => {
@@ -120,12 +121,14 @@ impl Program {
             let (line, condition) =
                 line.rsplit_once(" #?").map_or((line, None), |(line, it)| (line, Some(it)));
             let holds = |condition: &str| {
-                let module = condition.trim_start_matches('!');
-                debug_assert!(
-                    module == "s3" || OPTIONAL_MODULES.contains(&module),
-                    "a template asks for {module}"
-                );
-                let has_it = self.modules.contains(&module) || module == "s3" && self.bucket.is_some();
+                let has_it = match condition.trim_start_matches('!') {
+                    "s3" => self.bucket.is_some(),
+                    "pgo" => self.name == RINGWORK,
+                    module => {
+                        debug_assert!(OPTIONAL_MODULES.contains(&module), "a template asks for {module}");
+                        self.modules.contains(&module)
+                    }
+                };
                 has_it != condition.starts_with('!')
             };
             if condition.is_none_or(holds) {
@@ -135,7 +138,7 @@ impl Program {
 
         let name = self.service_name();
         let root = Vec::from_iter(out.split('/').map(|_| "..")).join("/");
-        let (profile, flags) = self.build();
+        let (profile, _) = self.build();
         let common = [
             ("PROGRAM", self.name.as_str()),
             ("NAME", &name),
@@ -144,7 +147,6 @@ impl Program {
             ("ROOT", &root),
             ("RUST", env!("CARGO_PKG_RUST_VERSION")),
             ("PROFILE", profile),
-            ("CARGO_FLAGS", flags),
             ("ROLLOUT", template!("rollout.sh").trim_end()),
             ("HARDENING", template!("systemd/hardening").trim_end()),
         ];

@@ -2,12 +2,14 @@
 FROM rust:@RUST@-bookworm AS build
 WORKDIR /source
 COPY . .
+RUN rustup component add llvm-tools #?pgo
 # The caches keep the compiled dependencies between two builds, and all checkouts share them. Cargo compares only the
 # times of files, so without `touch` it could keep the code of another checkout. The locks let one build run at a time.
 RUN --mount=type=cache,sharing=locked,target=/usr/local/cargo/registry \
     --mount=type=cache,sharing=locked,id=@NAME@-target,target=/source/target \
     find . -path ./target -prune -o -exec touch --no-create {} + \
-    && cargo build --profile @PROFILE@ @CARGO_FLAGS@--bin @PROGRAM@ && cp target/@PROFILE@/@PROGRAM@ /@PROGRAM@
+    && cargo build --profile @PROFILE@ --bin @PROGRAM@ && cp target/@PROFILE@/@PROGRAM@ /@PROGRAM@ #?!pgo
+    && scripts/pgo-build.sh && cp target/pgo/@PROGRAM@ /@PROGRAM@ #?pgo
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/@NAME@ ringwork \
