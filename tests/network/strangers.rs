@@ -60,6 +60,24 @@ fn a_non_member_is_refused_with_the_reason() {
     });
 }
 
+/// A joining node knows the members a moment before it has made them its peers.
+#[test]
+fn a_knock_that_comes_too_soon_is_no_warning() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+    let _default = tracing::subscriber::set_default(subscriber);
+
+    run(async {
+        let a = start(1, Placement::Here, quick());
+        let answer = Stranger::dial(&a).await.greet(&Stranger::hello(2, Purpose::Control)).await;
+        assert_eq!(Refused::read(&answer.body).reason, RefusalReason::Direction);
+        a.stop().await;
+    });
+
+    let log = std::fs::read_to_string(log).unwrap();
+    assert!(!log.contains("WARN"), "{log}");
+}
+
 #[test]
 fn http_is_answered_in_http() {
     on_each_placement(async |placement| {

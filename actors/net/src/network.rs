@@ -236,11 +236,11 @@ impl Inner {
     }
 
     /// Counts and logs a refused node. While a node joins, one of the two may not know the other as a member for a
-    /// moment, which is not worth a warning; the refused node warns if that lasts. A node may also be in its own list
-    /// of seeds.
+    /// moment, or be too early for its knock. That is not worth a warning; the refused node warns if it lasts. A node
+    /// may also be in its own list of seeds.
     pub(super) fn note_refused_node(&self, from: SocketAddr, name: &str, refused: &Refused) {
-        use RefusalReason::{NotMember, OtherCluster, Ourselves};
-        let is_usual = matches!(refused.reason, NotMember | OtherCluster | Ourselves);
+        use RefusalReason::{Direction, NotMember, OtherCluster, Ourselves};
+        let is_usual = matches!(refused.reason, Direction | NotMember | OtherCluster | Ourselves);
         self.note(from, name, &refused.text, is_usual);
     }
 
