@@ -271,8 +271,9 @@ impl Remote {
         if position != first {
             self.preferred.store(position, Relaxed);
         }
-        if let Some((key, hint)) = learned {
-            self.placement().learn(position, &key, &hint, now());
+        match learned {
+            Some((key, hint)) => self.placement().learn(position, &key, &hint, now()),
+            None => self.placement().note_reply_without_hint(position),
         }
     }
 

@@ -74,11 +74,77 @@ impl Placement {
         self.addresses[position].avoided_until = Some(now + AVOIDED_FOR);
     }
 
+    /// A call that its method declines has no hint, but shows that the address works. One that has never given a hint
+    /// may have an earlier release, so asking it more often would teach nothing.
+    pub(crate) fn note_reply_without_hint(&mut self, position: usize) {
+        let address = &mut self.addresses[position];
+        if address.node.is_some() {
+            address.avoided_until = None;
+        }
+    }
+
     pub(crate) fn learn(&mut self, position: usize, key: &KeyHash, hint: &Hint, now: Instant) {
         if self.size.replace(hint.size) != Some(hint.size) {
             self.leaders.clear();
         }
         self.leaders.insert(hint.size.partition_of(key), hint.leader);
         self.addresses[position] = Address { node: Some((hint.node, now)), avoided_until: None };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nodes::now;
+
+    fn key() -> KeyHash {
+        KeyHash::of("accounts", b"ann")
+    }
+
+    /// Two addresses, of which these have answered with their node and the key's leader.
+    fn after_answers(answers: &[(usize, &str)], now: Instant) -> Placement {
+        let mut placement = Placement::new(2);
+        for (position, nodes) in answers {
+            let hint = Hint::parse(format!("12 {nodes}").as_bytes()).unwrap();
+            placement.learn(*position, &key(), &hint, now);
+        }
+        placement
+    }
+
+    fn two_calls(placement: &mut Placement, now: Instant) -> [Option<usize>; 2] {
+        [(); 2].map(|()| placement.choose(&key(), now))
+    }
+
+    #[test]
+    fn one_call_tries_a_failed_address_again() {
+        let now = now();
+        let mut placement = after_answers(&[(1, "b b")], now);
+        assert_eq!(two_calls(&mut placement, now), [Some(1), Some(1)]);
+
+        placement.avoid(1, now);
+        assert_eq!(two_calls(&mut placement, now + AVOIDED_FOR / 2), [None, None]);
+        assert_eq!(two_calls(&mut placement, now + AVOIDED_FOR), [Some(1), None]);
+
+        placement.note_reply_without_hint(1);
+        assert_eq!(two_calls(&mut placement, now + AVOIDED_FOR), [Some(1), Some(1)]);
+    }
+
+    #[test]
+    fn an_unlisted_leader_is_looked_for_where_answers_are_old() {
+        let now = now();
+        let mut placement = after_answers(&[(0, "a c"), (1, "b c")], now);
+        assert_eq!(two_calls(&mut placement, now + KNOWN_FOR / 2), [None, None]);
+        assert_eq!(two_calls(&mut placement, now + KNOWN_FOR), [Some(0), Some(1)]);
+        assert_eq!(two_calls(&mut placement, now + KNOWN_FOR), [None, None]);
+    }
+
+    #[test]
+    fn a_node_that_gives_no_hints_does_not_attract_calls() {
+        let now = now();
+        let mut placement = after_answers(&[(0, "a b")], now);
+        assert_eq!(placement.choose(&key(), now), Some(1));
+
+        placement.note_reply_without_hint(1);
+        assert_eq!(placement.choose(&key(), now), None);
     }
 }
