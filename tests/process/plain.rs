@@ -3,7 +3,9 @@
 use ringwork_test_support::client::Client;
 use ringwork_test_support::node::RunningNode;
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
 
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
 
@@ -66,7 +68,7 @@ fn the_router_takes_what_is_beyond_the_bounds() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &[]);
 
-    let (value, mut connection) = ("x".repeat(60), std::net::TcpStream::connect(node.address).unwrap());
+    let (value, mut connection) = ("x".repeat(60), TcpStream::connect(node.address).unwrap());
     connection.set_nodelay(true).unwrap();
     let head = "PUT /buckets/b/keys/k HTTP/1.1\r\nhost: n\r\ncontent-type: a/b\r\ncontent-length: 60\r\n\r\n";
     for part in [head.as_bytes()].into_iter().chain(value.as_bytes().chunks(1)) {
@@ -93,25 +95,74 @@ fn the_router_takes_what_is_beyond_the_bounds() {
 }
 
 #[test]
+fn a_pipeline_takes_the_fast_path() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &[]);
+    assert_eq!(Client::of(node.address).ask("PUT", "/riak/b/k", &[TEXT], "").unwrap().status, 204);
+
+    // As above, only the order of the headers shows the way.
+    let orders = |header: &str, count: usize| {
+        let mut connection = BufReader::new(TcpStream::connect(node.address).unwrap());
+        let request = format!("GET /riak/b/k HTTP/1.1\r\nhost: n\r\n{header}\r\n");
+        connection.get_mut().write_all(request.repeat(count).as_bytes()).unwrap();
+
+        let mut lines = connection.lines().map(Result::unwrap);
+        let order = |_| {
+            let head = lines.by_ref().take_while(|line| !line.is_empty());
+            String::from_iter(head.map(|line| line.split(':').next().unwrap().to_owned()))
+        };
+        BTreeSet::from_iter((0..count).map(order))
+    };
+    assert_eq!(orders("", 16), orders("", 1));
+    assert_ne!(orders("origin: http://node\r\n", 16), orders("", 1));
+}
+
+fn start_with_certificates(directory: &Path) -> RunningNode {
+    let mut create = ringwork_test_support::node::program();
+    let created = create.args(["cert", "create", "node1=127.0.0.1"]).current_dir(directory).output().unwrap();
+    assert!(created.status.success());
+
+    let certificates = format!("security.certificates={}/certificates/node1", directory.display());
+    RunningNode::start(&directory.join("data"), &[&certificates])
+}
+
+/// Returns the value of the header `Authorization` for an administrator.
+fn require_logins(node: &RunningNode) -> String {
+    node.ask("PUT", "/admin/users/ann", r#"{"roles": ["admin"]}"#);
+    let created = node.ask("POST", "/admin/users/ann/tokens", r#"{"name": "t"}"#).json();
+    assert!(node.run(&["set", "security.required", "true"]).status.success());
+    format!("Bearer {}", created["token"].as_str().unwrap())
+}
+
+#[test]
+fn both_ways_answer_alike_with_a_login() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = start_with_certificates(directory.path());
+    let token = require_logins(&node);
+    let login = ("Authorization", token.as_str());
+
+    // The router checks a login for the first time.
+    let key = "/buckets/b/keys/k";
+    assert_eq!(Client::of(node.address).ask("GET", key, &[login], "").unwrap().status, 404);
+
+    for (request, status) in [
+        (("GET", key, &[login][..], ""), 404),
+        (("PUT", key, &[login, ("Content-Type", "text/html")], "<script>"), 204),
+        (("GET", key, &[login], ""), 200),
+        (("GET", key, &[login, ("If-None-Match", "*")], ""), 304),
+        (("PUT", key, &[login], "no type"), 400),
+    ] {
+        assert_eq!(Client::ask_both_ways([node.address; 2], request, &[]).status, status, "{request:?}");
+    }
+}
+
+#[test]
 fn an_open_connection_needs_a_login_later() {
     let directory = tempfile::tempdir().unwrap();
-    let mut create = ringwork_test_support::node::program();
-    assert!(
-        create
-            .args(["cert", "create", "node1=127.0.0.1"])
-            .current_dir(&directory)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
-    let certificates = format!("security.certificates={}/certificates/node1", directory.path().display());
-    let node = RunningNode::start(&directory.path().join("data"), &[&certificates]);
+    let node = start_with_certificates(directory.path());
 
     let mut client = Client::of(node.address);
     assert_eq!(client.ask("PUT", "/buckets/b/keys/k", &[TEXT], "value").unwrap().status, 204);
-    node.ask("PUT", "/admin/users/ann", r#"{"roles": ["admin"]}"#);
-    node.ask("POST", "/admin/users/ann/tokens", r#"{"name": "t"}"#);
-    assert!(node.run(&["set", "security.required", "true"]).status.success());
+    require_logins(&node);
     assert_eq!(client.ask("GET", "/buckets/b/keys/k", &[], "").unwrap().status, 401);
 }

@@ -100,12 +100,17 @@ async fn a_slow_reader_gets_its_answers_in_order() {
     }
 
     // After a request that runs alone, the library may still have its answer when the next group begins.
-    let path = |number: usize| {
-        format!("GET /riak/b/{}{}", number % 3, if number.is_multiple_of(3) { "?a=<" } else { "" })
-    };
-    let requests: Vec<String> = (0..2000).map(|number| raw(&path(number), "")).collect();
-    for (number, answer) in pipeline(&served, &requests).await.into_iter().enumerate() {
-        assert!(answer == (200, value(number % 3)), "answer {number} is another one");
+    // Without that query all stay on the fast path. They are more than the input that a connection holds.
+    for query in ["?a=<", ""] {
+        let path = |number: usize| {
+            format!("GET /riak/b/{}{}", number % 3, if number.is_multiple_of(3) { query } else { "" })
+        };
+        let requests: Vec<String> = (0..2000).map(|number| raw(&path(number), "")).collect();
+        assert!(requests.concat().len() > 128 * 1024);
+
+        for (number, answer) in pipeline(&served, &requests).await.into_iter().enumerate() {
+            assert!(answer == (200, value(number % 3)), "answer {number} is another one");
+        }
     }
     served.stop().await.unwrap();
 }
