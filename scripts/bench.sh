@@ -5,10 +5,12 @@
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part
 #   scripts/bench.sh --peers               beside Redis, NATS and etcd, for docs/performance.md
+#   scripts/bench.sh --peers --before FILE and beside another build of the program
 #   scripts/bench.sh --entities            entities beside etcd, PostgreSQL and workerd, which must be on the PATH
 #   scripts/bench.sh --costs               the write path; with --before FILE, beside another build
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   PROFILE=release scripts/bench.sh       the build that `cargo install` makes
+#   RINGWORK=FILE scripts/bench.sh         that program, such as the packaged one; the manual stays as it is
 #   scripts/bench.sh --help                the parts, and where data goes
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -34,6 +36,7 @@ program() {
 }
 
 arguments=()
+[ -n "${RINGWORK:-}" ] || arguments+=(--write docs)
 for argument in "$@"; do
   arguments+=("$argument")
   if [ "$argument" = --entities ] || [ "$argument" = --peers ]; then
@@ -43,6 +46,6 @@ for argument in "$@"; do
   fi
 done
 
-exec "$(program suite)" --ringwork "$(program ringwork)" --echo "$(program echo)" --transfer "$(program transfer)" \
-  --actor-node "$(program actor_node)" --beside-tantivy "$(program beside_tantivy)" \
-  --commit "$commit" --write docs "${arguments[@]}"
+exec "$(program suite)" --ringwork "${RINGWORK:-$(program ringwork)}" --echo "$(program echo)" \
+  --transfer "$(program transfer)" --actor-node "$(program actor_node)" --beside-tantivy "$(program beside_tantivy)" \
+  --commit "$commit" "${arguments[@]}"

@@ -2,6 +2,7 @@
 
 use crate::Outcome;
 use crate::node::{Cluster, Programs, address, ask, until};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -29,10 +30,9 @@ fn output(command: &mut Command) -> Outcome<Vec<u8>> {
     }
 }
 
-/// Puts certificates where three nodes from `first_host` on look for them. Returns the directory for clients.
-pub fn certify(programs: &Programs, directory: &Path, first_host: u8) -> Outcome<PathBuf> {
+/// Puts certificates where the nodes on these hosts look for them. Returns the directory for clients.
+pub fn certify(programs: &Programs, directory: &Path, hosts: Range<u8>) -> Outcome<PathBuf> {
     let out = directory.join("certificates");
-    let hosts = first_host..first_host + 3;
     let names = hosts.clone().map(|host| format!("n{host}={}", address(host, 0).ip()));
     output(Command::new(&programs.ringwork).args(["cert", "create", "--out"]).arg(&out).args(names))?;
 
@@ -58,10 +58,14 @@ impl Login {
     }
 }
 
-/// Three nodes with certificates, which require a login.
-pub fn secured_cluster<'a>(first_host: u8, programs: &'a Programs, directory: &Path) -> Outcome<Cluster<'a>> {
-    let certificates = certify(programs, directory, first_host)?;
-    let (mut cluster, _) = Cluster::start_at(first_host, programs, directory, 3, &[])?;
+/// A node on each host, with certificates. They require a login.
+pub fn secured_cluster<'a>(
+    hosts: Range<u8>,
+    programs: &'a Programs,
+    directory: &Path,
+) -> Outcome<Cluster<'a>> {
+    let certificates = certify(programs, directory, hosts.clone())?;
+    let (mut cluster, _) = Cluster::start_at(hosts.start, programs, directory, hosts.len(), &[])?;
     let url = cluster.node(0)?.url();
     let run = |words: &[&str]| output(Command::new(&programs.ringwork).args(words).args(["--node", &url]));
 

@@ -48,7 +48,7 @@ struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 10)]
     rounds: u32,
     /// Compare with Redis, NATS and etcd instead, which must be on the PATH. This program has the entities.
-    #[arg(long, value_name = "FILE", conflicts_with = "only")]
+    #[arg(long, value_name = "FILE", conflicts_with = "only", group = "compared")]
     peers: Option<PathBuf>,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
     /// `ten-million` (the same, and a larger index), `before`, `idle`, `sockets` (needs workerd), `secured`,
@@ -59,7 +59,7 @@ struct Arguments {
     /// `links`, `first-copy`, `before`.
     #[arg(long, conflicts_with_all = ["peers", "entities"], group = "compared")]
     costs: bool,
-    /// Another build of the program, for the parts `counts`, `store` and `before`.
+    /// Another build of the program, for `--peers` and the parts `counts`, `store` and `before`.
     #[arg(long, value_name = "FILE", requires = "compared")]
     before: Option<PathBuf>,
     /// The manual. The comparison with the peers is written into it.
@@ -171,7 +171,7 @@ fn main() -> Outcome {
         return measured;
     }
     if let Some(ledger) = arguments.peers {
-        peers::peers(&suite, ledger, arguments.actor_node, &mut table)?;
+        peers::peers(&suite, ledger, arguments.actor_node, arguments.before, &mut table)?;
         return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);
     }
 

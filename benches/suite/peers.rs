@@ -1,5 +1,5 @@
-//! Three nodes beside Redis with two replicas, and three nodes of NATS JetStream and of etcd. All use TLS, and all but
-//! etcd logins. They run at the same time, and are loaded in turn.
+//! Three and nine nodes beside Redis with two replicas, and three nodes of NATS JetStream and of etcd. All use TLS, and
+//! all but etcd logins. They run at the same time, and are loaded in turn. So is another build, with `--before`.
 
 mod archive;
 mod call_counts;
@@ -23,7 +23,7 @@ use crate::node::{PROTOBUF_PORT, Process, Programs};
 use crate::table::{self, Bar, Table, median};
 use crate::{Outcome, Suite};
 use client::{Protocol, Work};
-use load::{Load, Measured};
+use load::{Load, Measured, OPERATIONS_IN_FLIGHT};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +33,8 @@ const SHARES: [f64; 4] = [0.1, 0.25, 0.5, 0.75];
 const NAMES: [&str; 3] = ["ringwork", "Redis", "NATS"];
 const REDIS: usize = 1;
 const NATS: usize = 2;
+const NINE_NODES: usize = 3;
+const OTHER_BUILD: usize = 4;
 
 /// A line of the comparison.
 struct Row {
@@ -82,16 +84,20 @@ const ACTOR_CALLS: [(&str, Work, u64); 3] = [
 /// For each row of entities, our rounds and those of etcd.
 type CallCosts = Vec<[Vec<Measured>; 2]>;
 
-/// The processes of each system, in the order of [`NAMES`].
-struct Systems<'a>([Vec<&'a Process>; 3]);
+/// The processes of each system, in the order of [`NAMES`]. Then follow [`NINE_NODES`], and perhaps [`OTHER_BUILD`].
+struct Systems<'a>(Vec<Vec<&'a Process>>);
 
 /// For each row and system, the results of the rounds. NATS cannot read a page.
-type Costs = Vec<[Vec<Measured>; 3]>;
+type Costs = Vec<[Vec<Measured>; 5]>;
 
 impl<'a> Systems<'a> {
     fn load(&self, system: usize, row: &Row) -> Load<'a> {
         let servers = self.0[system].clone();
-        let protocol = [row.protocol, Protocol::Redis, Protocol::Nats][system];
+        let protocol = match system {
+            REDIS => Protocol::Redis,
+            NATS => Protocol::Nats,
+            _ => row.protocol,
+        };
         let port = |at: SocketAddr| if protocol == Protocol::Protobuf { PROTOBUF_PORT } else { at.port() };
         let asked = servers.iter().take(if system == REDIS { 1 } else { servers.len() });
         let addresses = asked.map(|server| SocketAddr::new(server.http.ip(), port(server.http))).collect();
@@ -101,6 +107,8 @@ impl<'a> Systems<'a> {
             addresses,
             protocol,
             work: row.work,
+            // Each of nine nodes gets as much as each of three.
+            operations_in_flight: OPERATIONS_IN_FLIGHT * if system == NINE_NODES { 3 } else { 1 },
             depth: row.depth,
             per_second: None,
         }
@@ -114,10 +122,10 @@ impl<'a> Systems<'a> {
                 let same = ROWS[..number]
                     .iter()
                     .position(|other| (other.work, other.depth) == (row.work, row.depth));
-                for system in (0..NAMES.len()).map(|system| (system + round) % NAMES.len()) {
+                for system in (0..self.0.len()).map(|system| (system + round) % self.0.len()) {
                     let measured = match same {
                         _ if system == NATS && row.work == Work::Page => continue,
-                        Some(same) if system > 0 => costs[same][system][round],
+                        Some(same) if [REDIS, NATS].contains(&system) => costs[same][system][round],
                         _ => self.load(system, row).measure().await?,
                     };
                     costs[number][system].push(measured);
@@ -125,6 +133,24 @@ impl<'a> Systems<'a> {
             }
         }
         Ok(costs)
+    }
+
+    /// Compares each row with the other build: its CPU time, and its p99 at half of that build's highest rate.
+    async fn judge_beside_build(&self, suite: &Suite, costs: &Costs, table: &mut Table) -> Outcome {
+        for (row, cost) in ROWS.iter().zip(costs) {
+            let what = format!("{}, against the other build", row.what);
+            let bar = if row.protocol == Protocol::Http && row.depth > 1 { 0.75 } else { 1.0 };
+            compare(table, &what, bar, &cost[0], &cost[OTHER_BUILD]);
+
+            // A load counts round trips, and a result counts operations.
+            let per_second =
+                Some(middle(&cost[OTHER_BUILD], |round| round.per_second) / 2.0 / row.depth as f64);
+            let loads = [0, OTHER_BUILD].map(|system| Load { per_second, ..self.load(system, row) });
+            let rounds = entities::in_turn(suite, &loads).await?;
+            let tails = rounds.map(|rounds| rounds.iter().map(|round| round.p99_ms).collect());
+            costs::ratio(table, &format!("p99 of {what}"), 1.1, "ms", tails);
+        }
+        Ok(())
     }
 
     async fn curves(&self, rounds: u32, rate_max: f64) -> Outcome<[plot::Curve; 3]> {
@@ -160,6 +186,8 @@ fn compare(table: &mut Table, what: &str, bar: f64, ours: &[Measured], other: &[
 
 fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_mb: f64) {
     for (row, cost) in ROWS.iter().zip(costs) {
+        compare(table, &format!("{}, nine nodes against three", row.what), 1.3, &cost[NINE_NODES], &cost[0]);
+
         let Some((peer, bar)) = row.bar else { continue };
         compare(table, &format!("{}, against {}", row.what, NAMES[peer]), bar, &cost[0], &cost[peer]);
         if peer != NATS && !cost[NATS].is_empty() {
@@ -213,8 +241,8 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
 }
 
 /// The table for the manual.
-fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident_mb: [f64; 3]) -> String {
-    let line = |what: &str, systems: [&[Measured]; 4]| {
+fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident_mb: [f64; 4]) -> String {
+    let line = |what: &str, systems: [&[Measured]; 5]| {
         let cell = |rounds| match middle(rounds, |round| round.cpu_us) {
             none if none.is_nan() => String::new(),
             cpu_us => format!("{cpu_us:.0}"),
@@ -224,27 +252,28 @@ fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident
     };
 
     let mut text = format!(
-        "| CPU of all servers, µs | {} | etcd | ringwork's operations per second |\n|---|---|---|---|---|---|\n",
-        NAMES.join(" | ")
+        "| CPU of all servers, µs | {} | etcd | ringwork on nine nodes | ringwork's operations per second |\n{}|\n",
+        NAMES.join(" | "),
+        "|---".repeat(7)
     );
-    for (row, [ours, redis, nats]) in ROWS.iter().zip(costs) {
-        text += &line(row.what, [ours, redis, nats, &[]]);
+    for (row, [ours, redis, nats, nine, _]) in ROWS.iter().zip(costs) {
+        text += &line(row.what, [ours, redis, nats, &[], nine]);
     }
     for ((what, ..), ours) in ACTOR_CALLS.iter().zip(actors) {
-        text += &line(what, [ours, &[], &[], &[]]);
+        text += &line(what, [ours, &[], &[], &[], &[]]);
     }
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(calls) {
-        text += &line(what, [ours, &[], &[], etcd]);
+        text += &line(what, [ours, &[], &[], etcd, &[]]);
     }
-    text + &format!(
-        "| resident MB of the largest process, without actors and entities | {} | | |\n",
-        resident_mb.map(|mb| format!("{mb:.0}")).join(" | ")
-    )
+
+    let [ours, redis, nats, nine] = resident_mb;
+    let what = "resident MB of the largest process, without actors and entities";
+    text + &format!("| {what} | {ours:.0} | {redis:.0} | {nats:.0} | | {nine:.0} | |\n")
 }
 
 /// `others` is the directory with the certificates of the peers, which `login` trusts.
 async fn call_costs(suite: &Suite, ledger: &Programs, others: &Path, login: &Login) -> Outcome<CallCosts> {
-    let cluster = secured_cluster(11, ledger, &suite.directory.path().join("entities"))?;
+    let cluster = secured_cluster(11..14, ledger, &suite.directory.path().join("entities"))?;
     let etcd = servers::etcd(others, "etcd".as_ref(), Some(login)).await?;
 
     let mut costs = Vec::new();
@@ -262,7 +291,7 @@ async fn call_costs(suite: &Suite, ledger: &Programs, others: &Path, login: &Log
 }
 
 async fn actor_costs(suite: &Suite, actor_node: &Programs) -> Outcome<[Vec<Measured>; 3]> {
-    let cluster = secured_cluster(21, actor_node, &suite.directory.path().join("actors"))?;
+    let cluster = secured_cluster(21..24, actor_node, &suite.directory.path().join("actors"))?;
     let loads = ACTOR_CALLS.map(|(_, work, _)| entities::load(cluster.running(), Protocol::Http, work));
     for (load, (.., writes)) in loads.iter().zip(ACTOR_CALLS) {
         load.fill(writes).await?;
@@ -270,15 +299,29 @@ async fn actor_costs(suite: &Suite, actor_node: &Programs) -> Outcome<[Vec<Measu
     entities::in_turn(suite, &loads).await
 }
 
-async fn measure(suite: &Suite, [ledger, actor_node]: &[Programs; 2], table: &mut Table) -> Outcome {
+async fn measure(
+    suite: &Suite,
+    [ledger, actor_node]: &[Programs; 2],
+    other_build: Option<&Programs>,
+    table: &mut Table,
+) -> Outcome {
     let directory = suite.directory.path().join("peers");
-    let cluster = secured_cluster(1, &suite.programs, &directory)?;
+    let cluster = secured_cluster(1..4, &suite.programs, &directory)?;
+    let nine = secured_cluster(31..40, &suite.programs, &directory.join("nine"))?;
+    let other = other_build
+        .map(|programs| secured_cluster(41..44, programs, &directory.join("before")))
+        .transpose()?;
+
     let directory = directory.join("others");
-    let login = Login::new("benchmark", &certify(&suite.programs, &directory, servers::HOSTS[0])?)?;
+    let hosts = servers::HOSTS[0]..servers::HOSTS[2] + 1;
+    let login = Login::new("benchmark", &certify(&suite.programs, &directory, hosts)?)?;
     let redis = servers::redis(&directory, &login).await?;
     let nats = servers::nats(&directory, &login).await?;
-    let systems = Systems([cluster.running().collect(), redis.iter().collect(), nats.iter().collect()]);
-    for system in 0..NAMES.len() {
+
+    let mut systems =
+        Systems(vec![cluster.running().collect(), redis.iter().collect(), nats.iter().collect()]);
+    systems.0.extend([&nine].into_iter().chain(&other).map(|cluster| cluster.running().collect()));
+    for system in 0..systems.0.len() {
         systems.load(system, &ROWS[0]).fill(20).await?;
         Load { work: Work::Put, ..systems.load(system, &ROWS[0]) }.fill(1).await?;
     }
@@ -287,11 +330,14 @@ async fn measure(suite: &Suite, [ledger, actor_node]: &[Programs; 2], table: &mu
     let curves = systems.curves(suite.rounds, middle(&costs[0][0], |round| round.per_second)).await?;
     let largest =
         |servers: &Vec<&Process>| servers.iter().map(|server| server.resident_mb()).fold(0.0, f64::max);
-    let resident_mb = systems.0.each_ref().map(largest);
+    let resident_mb = [0, REDIS, NATS, NINE_NODES].map(|system| largest(&systems.0[system]));
     judge(table, &costs, &curves, resident_mb[0]);
+    if other.is_some() {
+        systems.judge_beside_build(suite, &costs, table).await?;
+    }
 
     // Their stores would go on merging during the next rounds.
-    drop((cluster, redis, nats));
+    drop((cluster, nine, other, redis, nats));
     let actors = actor_costs(suite, actor_node).await?;
     let calls = call_costs(suite, ledger, &directory, &login).await?;
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(&calls) {
@@ -307,11 +353,20 @@ async fn measure(suite: &Suite, [ledger, actor_node]: &[Programs; 2], table: &mu
 }
 
 /// Measures all systems, and writes the table and the plot of the manual.
-pub fn peers(suite: &Suite, ledger: PathBuf, actor_node: PathBuf, table: &mut Table) -> Outcome {
+pub fn peers(
+    suite: &Suite,
+    ledger: PathBuf,
+    actor_node: PathBuf,
+    before: Option<PathBuf>,
+    table: &mut Table,
+) -> Outcome {
+    let other_build = before.map(|ringwork| Programs { ringwork, ..suite.programs.clone() });
     let programs =
         [ledger, actor_node].map(|ringwork| Programs { ringwork, has_kv: false, ..suite.programs.clone() });
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?
-        .block_on(measure(suite, &programs, table))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(
+        suite,
+        &programs,
+        other_build.as_ref(),
+        table,
+    ))
 }

@@ -16,7 +16,7 @@ pub fn security(suite: &Suite, table: &mut Table) -> Outcome {
     let programs = &suite.programs;
     let echo = Process::echo(programs)?;
     let (open, encrypted) = (suite.directory.path().join("open"), suite.directory.path().join("encrypted"));
-    let certificates = crate::login::certify(programs, &encrypted, ENCRYPTED_HOST)?;
+    let certificates = crate::login::certify(programs, &encrypted, ENCRYPTED_HOST..ENCRYPTED_HOST + 3)?;
     let (open, _) = Cluster::start_at(OPEN_HOST, programs, &open, NODES.into(), &[SHARED])?;
     let (encrypted, _) = Cluster::start_at(ENCRYPTED_HOST, programs, &encrypted, NODES.into(), &[SHARED])?;
     let (load, urls) = (Load::sends(suite.rounds), encrypted.urls());

@@ -24,7 +24,7 @@ pub(super) const COUNTED: u64 = 1280;
 const STORED: u64 = 320_000;
 
 pub(super) fn load<'a>(cluster: &'a Cluster<'_>, row: &Row) -> Load<'a> {
-    Systems([cluster.running().collect(), Vec::new(), Vec::new()]).load(0, row)
+    Systems(vec![cluster.running().collect()]).load(0, row)
 }
 
 /// Each cluster that runs at the same time needs another number.
@@ -158,7 +158,7 @@ async fn workers(programs: &Programs, directory: &Path, rounds: u32, table: &mut
     for row in [APPEND, BATCH, PUT] {
         // In this order even four connections reach all clusters.
         let nodes = (0..3).flat_map(|number| separate.iter().flat_map(move |cluster| cluster.node(number)));
-        let of_separate = Systems([nodes.collect(), Vec::new(), Vec::new()]).load(0, row);
+        let of_separate = Systems(vec![nodes.collect()]).load(0, row);
         for cluster in clusters.iter().chain(&separate) {
             load(cluster, row).fill(2).await?;
         }

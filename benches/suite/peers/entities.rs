@@ -1,7 +1,7 @@
 //! Entities beside etcd and kv: the cost of a call, the end of a leader, and idle keys.
 
 use super::client::{Client, Protocol, Work};
-use super::load::{Load, Measured};
+use super::load::{Load, Measured, OPERATIONS_IN_FLIGHT};
 use super::{
     archive, call_counts, collections, compare, middle, secured, servers, slow_disks, sockets, traces,
     workflows,
@@ -40,7 +40,16 @@ const CALM: Duration = Duration::from_secs(5);
 pub fn load<'a>(servers: impl Iterator<Item = &'a Process>, protocol: Protocol, work: Work) -> Load<'a> {
     let servers = Vec::from_iter(servers);
     let addresses = servers.iter().map(|server| server.http).collect();
-    Load { login: servers[0].login.clone(), servers, addresses, protocol, work, depth: 1, per_second: None }
+    Load {
+        login: servers[0].login.clone(),
+        servers,
+        addresses,
+        protocol,
+        work,
+        operations_in_flight: OPERATIONS_IN_FLIGHT,
+        depth: 1,
+        per_second: None,
+    }
 }
 
 /// The rounds of each load. Each round begins with another one.

@@ -11,7 +11,8 @@ use std::time::Duration;
 pub const USERS: u64 = 2000;
 const KEYS: u64 = 10_000;
 pub const VALUE_BYTES: usize = 100;
-const OPERATIONS_IN_FLIGHT: usize = 64;
+/// The usual load of three servers.
+pub const OPERATIONS_IN_FLIGHT: usize = 64;
 const WARM_UP: Duration = Duration::from_millis(300);
 const MEASURED: Duration = Duration::from_millis(1500);
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -24,6 +25,7 @@ pub struct Load<'a> {
     pub protocol: Protocol,
     pub login: Option<crate::login::Login>,
     pub work: Work,
+    pub operations_in_flight: usize,
     /// The operations that a connection sends at once. There are fewer connections then.
     pub depth: usize,
     /// `None` sends as fast as the answers come.
@@ -65,7 +67,7 @@ impl Load<'_> {
     }
 
     async fn connect(&self) -> std::io::Result<Vec<Client>> {
-        let addresses = self.addresses.iter().cycle().take(OPERATIONS_IN_FLIGHT / self.depth);
+        let addresses = self.addresses.iter().cycle().take(self.operations_in_flight / self.depth);
         try_join_all(addresses.map(|address| Client::log_in(self.protocol, *address, self.login.as_ref())))
             .await
     }

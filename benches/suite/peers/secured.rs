@@ -24,7 +24,7 @@ pub async fn measure(suite: &Suite, ledger: &Programs, table: &mut Table) -> Out
     for (programs, rows) in [(&suite.programs, &OF_MODULES[..]), (ledger, &OF_ENTITIES)] {
         let directory = tempfile::tempdir_in(suite.directory.path())?;
         let (open, _) = Cluster::start_at(11, programs, directory.path(), 3, &[])?;
-        let secured = secured_cluster(21, programs, directory.path())?;
+        let secured = secured_cluster(21..24, programs, directory.path())?;
 
         for &(what, open_work, work, bar) in rows {
             let over_https = load(secured.running(), Protocol::Http, work);
