@@ -8,6 +8,10 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [ $# -eq 0 ]; then
+  .ci/run setup
+  PATH="$PATH:${CARGO_TARGET_DIR:-$PWD/target}/tools/s3/bin"
+
+  PROPTEST_CASES=256 scripts/test-all.sh
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
   for history in links archive readers deletions expiry subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done
@@ -19,8 +23,11 @@ if [ $# -eq 0 ]; then
   scripts/released-programs.sh
   releases="$(scripts/releases.sh)"
   for release in $releases; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
-  cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests \
-    --bin ringwork --example two_modules
+  cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests,entities \
+    --bins --example two_modules --example bank
+  tests/visitors/run
+  tests/drills/storages.py "${CARGO_TARGET_DIR:-target}/debug/examples/bank"
+  tests/drills/disaster.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules"
   tests/drills/replication.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
   tests/drills/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
   cargo test --package ringwork-entity --features calendar --lib store::jobs
