@@ -25,6 +25,7 @@ if [ $# -eq 0 ]; then
   for release in $releases; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
   cargo build --workspace --profile test --config .cargo/optimized.toml --features heavy-tests,entities \
     --bins --example two_modules --example bank
+  tests/manual/first_hour.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
   tests/visitors/run
   tests/drills/storages.py "${CARGO_TARGET_DIR:-target}/debug/examples/bank"
   tests/drills/disaster.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules"
