@@ -26,7 +26,8 @@ fi
 export CARGO_PROFILE_RELEASE_STRIP=false   # allocations are counted by the names of functions
 build() { cargo build --profile "${PROFILE:-dist}" "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --features ringwork/otel \
-  --bin ringwork --bench actor_node --bench echo --bench transfer --bench suite --bench beside_tantivy)"
+  --bin ringwork --bench actor_node --bench entity_node --bench echo --bench transfer --bench suite \
+  --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {
   local path
@@ -39,7 +40,9 @@ arguments=()
 [ -n "${RINGWORK:-}" ] || arguments+=(--write docs)
 for argument in "$@"; do
   arguments+=("$argument")
-  if [ "$argument" = --entities ] || [ "$argument" = --peers ]; then
+  if [ "$argument" = --peers ]; then
+    arguments+=("$(program entity_node)")
+  elif [ "$argument" = --entities ]; then
     # The feature gives the ledger the exporter of traces.
     built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger --features ringwork-entity-tests/heavy-tests)"
     arguments+=("$(program ledger)")

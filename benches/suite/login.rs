@@ -17,6 +17,8 @@ pub const USER: &str = "load";
 #[derive(Clone)]
 pub struct Login {
     pub token: String,
+    /// The file with the certificate that clients trust.
+    pub authority: PathBuf,
     /// A client on the same machine may do without it.
     pub tls: Option<TlsConnector>,
 }
@@ -47,14 +49,15 @@ impl Login {
     /// Trusts the authority in a directory of certificates.
     #[allow(deprecated)] // the nodes use the same provider
     pub fn new(token: &str, certificates: &Path) -> Outcome<Self> {
+        let authority = certificates.join("authority.pem");
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(certificates.join("authority.pem"))?)?;
+        roots.add(CertificateDer::from_pem_file(&authority)?)?;
 
         let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Self { token: token.to_owned(), tls: Some(Arc::new(config).into()) })
+        Ok(Self { token: token.to_owned(), authority, tls: Some(Arc::new(config).into()) })
     }
 }
 

@@ -16,6 +16,8 @@ mod members;
 mod moves;
 mod node;
 mod peers;
+#[path = "../probe.rs"]
+mod probe;
 mod requests;
 #[path = "../counted/ring.rs"]
 mod ring;
@@ -47,7 +49,7 @@ struct Arguments {
     /// Rounds per ratio; more rounds give steadier results and take longer.
     #[arg(long, value_name = "N", default_value_t = 10)]
     rounds: u32,
-    /// Compare with Redis, NATS and etcd instead, which must be on the PATH. This program has the entities.
+    /// Compare with Redis, NATS and etcd instead, which must be on the PATH. FILE is built from benches/entity_node.rs.
     #[arg(long, value_name = "FILE", conflicts_with = "only", group = "compared")]
     peers: Option<PathBuf>,
     /// Measure entities instead, with this program. Parts: `calls` (needs etcd), `collections` (needs PostgreSQL),
@@ -170,8 +172,8 @@ fn main() -> Outcome {
         writeln!(std::io::stdout(), "{heading}{}", table.markdown())?;
         return measured;
     }
-    if let Some(ledger) = arguments.peers {
-        peers::peers(&suite, ledger, arguments.actor_node, arguments.before, &mut table)?;
+    if let Some(entity_node) = arguments.peers {
+        peers::peers(&suite, entity_node, arguments.actor_node, arguments.before, &mut table)?;
         return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);
     }
 

@@ -11,6 +11,7 @@ mod links;
 mod load;
 mod plot;
 mod postgres;
+mod rust_client;
 mod secured;
 mod servers;
 mod slow_disks;
@@ -73,6 +74,8 @@ const ROWS: [Row; 10] = [
 /// The rows of entities, which are compared with etcd.
 const CALLS: [(&str, Work); 2] =
     [("entity: write with an idempotency key", Work::CallOnce), ("entity: read", Work::Read)];
+
+const RUST_CLIENT: &str = "entity: write from the Rust client";
 
 /// The rows of durable actor modules, each with the number of writes that a key gets beforehand.
 const ACTOR_CALLS: [(&str, Work, u64); 3] = [
@@ -241,7 +244,13 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
 }
 
 /// The table for the manual.
-fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident_mb: [f64; 4]) -> String {
+fn markdown(
+    costs: &Costs,
+    calls: &CallCosts,
+    actors: &[Vec<Measured>],
+    [client_at_three, client_at_nine]: &[Vec<Measured>; 2],
+    resident_mb: [f64; 4],
+) -> String {
     let line = |what: &str, systems: [&[Measured]; 5]| {
         let cell = |rounds| match middle(rounds, |round| round.cpu_us) {
             none if none.is_nan() => String::new(),
@@ -265,6 +274,7 @@ fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(calls) {
         text += &line(what, [ours, &[], &[], etcd, &[]]);
     }
+    text += &line(RUST_CLIENT, [client_at_three, &[], &[], &[], client_at_nine]);
 
     let [ours, redis, nats, nine] = resident_mb;
     let what = "resident MB of the largest process, without actors and entities";
@@ -272,8 +282,13 @@ fn markdown(costs: &Costs, calls: &CallCosts, actors: &[Vec<Measured>], resident
 }
 
 /// `others` is the directory with the certificates of the peers, which `login` trusts.
-async fn call_costs(suite: &Suite, ledger: &Programs, others: &Path, login: &Login) -> Outcome<CallCosts> {
-    let cluster = secured_cluster(11..14, ledger, &suite.directory.path().join("entities"))?;
+async fn call_costs(
+    suite: &Suite,
+    entity_node: &Programs,
+    others: &Path,
+    login: &Login,
+) -> Outcome<CallCosts> {
+    let cluster = secured_cluster(11..14, entity_node, &suite.directory.path().join("entities"))?;
     let etcd = servers::etcd(others, "etcd".as_ref(), Some(login)).await?;
 
     let mut costs = Vec::new();
@@ -301,7 +316,7 @@ async fn actor_costs(suite: &Suite, actor_node: &Programs) -> Outcome<[Vec<Measu
 
 async fn measure(
     suite: &Suite,
-    [ledger, actor_node]: &[Programs; 2],
+    [entity_node, actor_node]: &[Programs; 2],
     other_build: Option<&Programs>,
     table: &mut Table,
 ) -> Outcome {
@@ -339,15 +354,17 @@ async fn measure(
     // Their stores would go on merging during the next rounds.
     drop((cluster, nine, other, redis, nats));
     let actors = actor_costs(suite, actor_node).await?;
-    let calls = call_costs(suite, ledger, &directory, &login).await?;
+    let calls = call_costs(suite, entity_node, &directory, &login).await?;
     for ((what, _), [ours, etcd]) in CALLS.iter().zip(&calls) {
         compare(table, &format!("{what}, against etcd"), 1.0, ours, etcd);
     }
+    let client = rust_client::costs(suite, entity_node).await?;
+    compare(table, &format!("{RUST_CLIENT}, nine nodes against three"), 1.15, &client[1], &client[0]);
 
     let Some((manual, heading)) = &suite.manual else { return Ok(()) };
     table::write_between_delimiters(
         &manual.join("performance.md"),
-        &format!("{heading}{}", markdown(&costs, &calls, &actors, resident_mb)),
+        &format!("{heading}{}", markdown(&costs, &calls, &actors, &client, resident_mb)),
     )?;
     Ok(std::fs::write(manual.join("latency.svg"), plot::svg(&curves)?)?)
 }
@@ -355,14 +372,17 @@ async fn measure(
 /// Measures all systems, and writes the table and the plot of the manual.
 pub fn peers(
     suite: &Suite,
-    ledger: PathBuf,
+    entity_node: PathBuf,
     actor_node: PathBuf,
     before: Option<PathBuf>,
     table: &mut Table,
 ) -> Outcome {
     let other_build = before.map(|ringwork| Programs { ringwork, ..suite.programs.clone() });
-    let programs =
-        [ledger, actor_node].map(|ringwork| Programs { ringwork, has_kv: false, ..suite.programs.clone() });
+    let programs = [entity_node, actor_node].map(|ringwork| Programs {
+        ringwork,
+        has_kv: false,
+        ..suite.programs.clone()
+    });
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(
         suite,
         &programs,

@@ -149,7 +149,7 @@ impl Client {
         Ok(client)
     }
 
-    async fn secure(mut self, address: SocketAddr, Login { token, tls }: &Login) -> io::Result<Self> {
+    async fn secure(mut self, address: SocketAddr, Login { token, tls, .. }: &Login) -> io::Result<Self> {
         if let Some(tls) = tls {
             match self.protocol {
                 Protocol::Nats => drop(self.line().await?),

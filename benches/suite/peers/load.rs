@@ -97,12 +97,22 @@ impl Load<'_> {
 
     /// Runs one round.
     pub async fn measure(&self) -> Outcome<Measured> {
-        let (clients, begun) = (self.connect().await?, now());
+        let sender =
+            |mut client| async move |entries: &[(String, String)]| self.send(&mut client, entries).await;
+        self.measure_with(self.connect().await?.into_iter().map(sender).collect()).await
+    }
+
+    /// The same with other clients. Each sends the entries that it gets, and waits for the answers.
+    pub async fn measure_with<Sender>(&self, clients: Vec<Sender>) -> Outcome<Measured>
+    where
+        Sender: AsyncFnMut(&[(String, String)]) -> std::io::Result<()>,
+    {
+        let begun = now();
         let (counter, latencies) = (&Cell::new(begun.as_nanos() as u64), &RefCell::new(Vec::new()));
         let (connections, has_ended) = (clients.len() as f64, &Cell::new(false));
         let gap = self.per_second.map(|rate| Duration::from_secs_f64(connections / rate));
 
-        let run = async |(number, mut client): (usize, Client)| {
+        let run = async |(number, mut send): (usize, Sender)| {
             let mut due = begun + gap.unwrap_or_default().mul_f64(number as f64 / connections);
             while !has_ended.get() {
                 // A request that waits for the previous answer has been waiting since it was due.
@@ -112,11 +122,8 @@ impl Load<'_> {
                     sent = now();
                 }
                 let seeds = (0..self.depth).map(|_| mixed(counter.replace(counter.get() + 1)));
-                self.send(
-                    &mut client,
-                    &seeds.map(|seed| Self::entry(seed % self.keys(), seed, VALUE_BYTES)).collect::<Vec<_>>(),
-                )
-                .await?;
+                let entries = seeds.map(|seed| Self::entry(seed % self.keys(), seed, VALUE_BYTES));
+                send(&Vec::from_iter(entries)).await?;
                 latencies.borrow_mut().push(now() - sent);
                 due += gap.unwrap_or_default();
             }
