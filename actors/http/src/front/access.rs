@@ -219,7 +219,13 @@ pub(super) fn admit_plain(
 
 /// The login of a request with a valid token that has the permission. This shortcut refuses nothing: with `None`, the
 /// full check decides.
-fn by_token(state: &AppState, client: &Client, header: &[u8], method: &Method, path: &str) -> Option<Login> {
+pub(super) fn by_token(
+    state: &AppState,
+    client: &Client,
+    header: &[u8],
+    method: &Method,
+    path: &str,
+) -> Option<Login> {
     state.security.follow(&state.core.metadata);
     if !client.is_private() || is_locked(state) {
         return None;

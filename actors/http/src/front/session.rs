@@ -112,6 +112,13 @@ impl Session {
             return Ok(caller);
         }
 
+        let header = self.authorization.as_deref();
+        caller.login = header
+            .and_then(|header| access::by_token(state, &self.client, header, &Method::GET, ANY_LOGIN_PATH));
+        if caller.login.is_some() {
+            return Ok(caller);
+        }
+
         // The certificate may have been revoked while this node was down or slow.
         let certificate = self.client.certificate.get().filter(|_| self.authorization.is_none());
         if certificate.is_some() && !state.core.metadata.is_confirmed() {

@@ -55,14 +55,16 @@ impl Connection<'_> {
             let request = received.as_ref().ok().map(|(request, _)| request);
             let (key, verb) = (request.and_then(Request::key).ok_or(position), request.map(Request::verb));
             let (riak, admitted) = (self.riak.clone(), self.session.admit().await);
-            calls.push((key, async move {
+            let call = async move {
                 let served = match (received, &admitted) {
                     (Err(failure), _) => Err(failure),
                     (_, Err(problem)) => Err(problem.clone().into()),
                     (Ok((request, _room)), Ok(admitted)) => answer(&riak, admitted.caller(), request).await,
                 };
                 (served, verb, admitted.map(Admitted::answered).ok())
-            }));
+            };
+            // The future has some kilobytes, and would be copied at each step on its way into a task.
+            calls.push((key, Box::pin(call)));
         }
 
         // Each is a task of its own, so that it goes on while the client does not read.
