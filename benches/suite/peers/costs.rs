@@ -15,6 +15,8 @@ use std::time::Duration;
 pub const PARTS: [&str; 7] = ["before", "counts", "workers", "growth", "store", "links", "first-copy"];
 
 pub(super) const APPEND: &Row = &ROWS[0];
+const PIPELINED_APPEND: &Row = &ROWS[1];
+const PIPELINED_PUT: &Row = &ROWS[5];
 pub(super) const BATCH: &Row = &ROWS[2];
 pub(super) const PUT: &Row = &ROWS[6];
 const GET: &Row = &ROWS[9];
@@ -111,7 +113,8 @@ async fn counts(builds: &[Programs], directory: &Path, rounds: u32, table: &mut 
 
     // Gets come first. With more data, a store flushes all its buffers as soon as the writes pause.
     let mut dumps = 1..;
-    for (row, bar) in [(GET, 0.8), (APPEND, 0.65), (BATCH, 0.65), (PUT, 0.65)] {
+    let pipelined = [(PIPELINED_APPEND, 0.75), (PIPELINED_PUT, 0.75)];
+    for (row, bar) in [(GET, 0.8), (APPEND, 0.65), (BATCH, 0.65), (PUT, 0.65)].into_iter().chain(pipelined) {
         for node in &nodes {
             load(node, row).fill_with(COUNTED, USERS, VALUE_BYTES).await?;
         }
