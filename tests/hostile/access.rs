@@ -6,9 +6,12 @@ use crate::server::{TestServer, eventually, run, settings, within};
 use actix_web::{HttpResponse, web};
 use base64::Engine;
 use ringwork::modules::{Module, Modules};
+use ringwork::settings::Settings;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 /// Routes below `/health`, one of which keeps its connection as a WebSocket does.
 fn modules() -> Modules {
@@ -59,7 +62,12 @@ fn basic(login: &str) -> String {
 
 impl Secured {
     fn start() -> Self {
-        let (settings, operator, files) = closed();
+        Self::start_with(|_| {})
+    }
+
+    fn start_with(change: impl FnOnce(&mut Settings)) -> Self {
+        let (mut settings, operator, files) = closed();
+        change(&mut settings);
         let server = TestServer::start_hosting(settings, modules);
         Self { for_operator: start_tls_proxy(server.address, operator), server, files }
     }
@@ -177,6 +185,54 @@ fn tokens_expire() {
         let (brief, long) = (token("1s").await, token("90d").await);
         eventually("it expires", async || node.status(&brief, "/").await == 401).await;
         assert_eq!(node.status(&long, "/").await, 200);
+    });
+}
+
+/// Sends a message of Riak's protocol buffers whose fields are short texts. Returns whether it has succeeded.
+async fn is_served(stream: &mut TcpStream, code: u8, texts: [&str; 2]) -> bool {
+    let mut frame = vec![code];
+    for (number, text) in (1u8..).zip(texts) {
+        frame.extend([number << 3 | 2, text.len() as u8]);
+        frame.extend(text.bytes());
+    }
+    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), &frame[..]].concat()).await.unwrap();
+
+    let mut answer = vec![0; within("it answers", stream.read_u32()).await.unwrap() as usize];
+    stream.read_exact(&mut answer).await.unwrap();
+    answer[0] == code + 1
+}
+
+#[test]
+fn protobuf_login_ends_with_its_token() {
+    const GET: u8 = 9;
+    const LOG_IN: u8 = 253;
+
+    run(async {
+        // No other test uses this host, so the port stays free.
+        let host = if cfg!(target_os = "linux") { "127.0.0.253:0" } else { "127.0.0.1:0" };
+        let address = std::net::TcpListener::bind(host).unwrap().local_addr().unwrap();
+        let node = Secured::start_with(|settings| {
+            settings.declared.insert("kv.pb_address".to_owned(), json!(address.to_string()));
+        });
+        let logged_in = async |token: &str| {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            assert!(is_served(&mut stream, LOG_IN, ["bob", token]).await);
+            stream
+        };
+
+        let header = node.add_user("kv.get", "default/fruit").await;
+        let mut lasting = logged_in(header.trim_start_matches("Bearer ")).await;
+        assert!(is_served(&mut lasting, GET, ["fruit", "k"]).await);
+        assert!(!is_served(&mut lasting, GET, ["other", "k"]).await);
+
+        let body = json!({ "name": "brief", "expires_in": "5s" });
+        let mut brief =
+            logged_in(&node.operate("POST /admin/users/bob/tokens", body).await.text("token")).await;
+        eventually("it expires", async || !is_served(&mut brief, GET, ["fruit", "k"]).await).await;
+
+        assert!(is_served(&mut lasting, GET, ["fruit", "k"]).await);
+        node.operate("DELETE /admin/users/bob/tokens/app", Value::Null).await;
+        assert!(!is_served(&mut lasting, GET, ["fruit", "k"]).await);
     });
 }
 
