@@ -173,6 +173,47 @@ async fn a_lost_answer_is_unknown_and_its_repeat_takes_effect_once() {
     node.stop().await.unwrap();
 }
 
+#[actix_rt::test]
+async fn a_call_that_is_dropped_moves_the_next_one_to_another_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = serve_in(directory.path(), Modules::default().entity::<Purse>()).await;
+    let hanging = [(); 3].map(|()| std::net::TcpListener::bind(own_address()).unwrap());
+    let mut addresses = Vec::from_iter(hanging.iter().map(|listener| listener.local_addr().unwrap()));
+    addresses.push(node.address());
+
+    // Each new client begins at a random address. The caller gives up before the client would ask a second one.
+    let clients = (0..10).map(async |_| {
+        let purses = purses_at(&addresses);
+        for _ in 0..30 {
+            if tokio::time::timeout(Duration::from_secs(1), purses.at("ann").deposit(0)).await.is_ok() {
+                return;
+            }
+        }
+        panic!("all calls have gone to addresses that hang");
+    });
+    join_all(clients).await;
+    node.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn no_call_runs_in_another_cluster_that_has_taken_an_address_over() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let ours = serve_in(directories[0].path(), Modules::default().entity::<Purse>()).await;
+    let theirs = serve_in(directories[1].path(), Modules::default().entity::<Purse>()).await;
+    let traffic = Arc::<Traffic>::default();
+    let taken_over = own_address();
+    let purses = purses_at(&[counting(ours.address(), traffic.clone()).await, taken_over]);
+    assert_eq!(purses.at("ann").deposit(1).await, Ok(1));
+
+    counting_at(taken_over, theirs.address(), Arc::default()).await;
+    traffic.hangs.store(true, SeqCst);
+    let deposited = purses.at("ann").deposit(1).within(Duration::from_secs(4)).await;
+    assert!(matches!(deposited, Err(RemoteError::Unknown { .. })), "{deposited:?}");
+    assert_eq!(purses_at(&[theirs.address()]).at("ann").deposit(0).await, Ok(0));
+
+    join_all([ours, theirs].map(async |node| node.stop().await.unwrap())).await;
+}
+
 /// What a proxy has seen, and whether it still passes anything on.
 #[derive(Default)]
 struct Traffic {
@@ -184,6 +225,10 @@ struct Traffic {
 
 /// Counts the answers of a node by whether it leads their key.
 async fn counting(node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
+    counting_at(own_address(), node, traffic).await
+}
+
+async fn counting_at(address: SocketAddr, node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
     async fn count(mut answers: OwnedReadHalf, mut client: OwnedWriteHalf, traffic: &Traffic) -> Option<()> {
         let mut bytes = vec![0; 4096];
         loop {
@@ -203,8 +248,7 @@ async fn counting(node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
         }
     }
 
-    let listener = TcpListener::bind(own_address()).await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let traffic = traffic.clone();

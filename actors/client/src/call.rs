@@ -171,8 +171,10 @@ impl Prepared {
     }
 
     async fn attempt(&self, request: Result<RequestBuilder, Miss>) -> Result<(Vec<u8>, Option<Hint>), Miss> {
-        let request =
-            if self.to.remote.has_choice() { request?.header(PLACEMENT_HEADER, "?1") } else { request? };
+        let request = match self.to.remote.placement_header() {
+            Some(header) => request?.header(PLACEMENT_HEADER, header),
+            None => request?,
+        };
         let response = request.send().await?;
 
         let hint = response.headers().get(PLACEMENT_HEADER).and_then(|header| Hint::parse(header.as_bytes()));

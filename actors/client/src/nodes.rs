@@ -163,6 +163,8 @@ pub(crate) struct Problem {
 pub(crate) enum Miss {
     /// The node has done nothing, and another attempt may succeed.
     Refused(String),
+    /// The node has done nothing, because it is of another cluster.
+    Foreign(String),
     /// The request was not sent.
     Unreached(String),
     /// The node may have carried the request out.
@@ -191,6 +193,9 @@ impl Miss {
         let is_of_a_version = ["no-such-route", "bad-body", "unknown-parameter"].contains(&code.as_str());
         match status {
             504 => Self::Unknown(detail),
+            409 if code == "other-cluster" => Self::Foreign(detail),
+            // A right token never gets this code.
+            429 if code == "too-many-logins" => Self::Final(RemoteError::Rejected { status, code, detail }),
             408 | 429 | 503 => Self::Refused(detail),
             _ if is_of_a_version => Self::Lacking(RemoteError::Rejected { status, code, detail }),
             _ => Self::Final(RemoteError::Rejected { status, code, detail }),
@@ -257,9 +262,9 @@ impl Remote {
         self.preferred.store((self.preferred.load(Relaxed) + 1) % self.urls.len(), Relaxed);
     }
 
-    /// Whether there are several addresses to choose from.
-    pub(crate) fn has_choice(&self) -> bool {
-        self.urls.len() > 1
+    /// `None` if there is only one address, so that hints would be of no use.
+    pub(crate) fn placement_header(&self) -> Option<HeaderValue> {
+        (self.urls.len() > 1).then(|| self.placement().header())
     }
 
     fn placement(&self) -> MutexGuard<'_, Placement> {
@@ -323,6 +328,9 @@ impl Remote {
                         }
                         Err(miss) => miss,
                     };
+                    if matches!(miss, Miss::Foreign(_)) {
+                        self.placement().note_foreign(position, now());
+                    }
                     misses.add(&self.urls[position], miss);
 
                     next_at = now();
@@ -360,6 +368,9 @@ impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(position) = self.position {
             self.remote.placement().avoid(position, now());
+
+            let next = (position + 1) % self.remote.urls.len();
+            let _ = self.remote.preferred.compare_exchange(position, next, Relaxed, Relaxed);
         }
     }
 }
@@ -381,7 +392,7 @@ impl Misses {
     fn add(&mut self, node: &Url, miss: Miss) {
         self.may_have_run |= matches!(miss, Miss::Unknown(_));
         match miss {
-            Miss::Refused(why) => self.refusal = Some(format!("{node}: {why}")),
+            Miss::Refused(why) | Miss::Foreign(why) => self.refusal = Some(format!("{node}: {why}")),
             Miss::Unreached(why) | Miss::Unknown(why) => self.last_cause = format!("{node}: {why}"),
             Miss::Lacking(error) if !self.has_final => {
                 self.lacking += 1;
@@ -402,5 +413,19 @@ impl Misses {
     fn into_failure(self) -> Failure {
         let refusal = RemoteError::Refused(self.refusal.unwrap_or(self.last_cause));
         Failure { error: self.rejection.unwrap_or(refusal), may_have_run: self.may_have_run }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_that_has_failed_too_often_is_not_tried_again() {
+        let miss = |code| {
+            Miss::of(429, serde_json::from_value(serde_json::json!({ "code": code, "detail": "" })).unwrap())
+        };
+        assert!(matches!(miss("too-many-logins"), Miss::Final(RemoteError::Rejected { .. })));
+        assert!(matches!(miss("too-many-requests"), Miss::Refused(_)));
     }
 }

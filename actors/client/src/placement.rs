@@ -1,6 +1,7 @@
 //! Which of the client's addresses has the leader of a key. It is learned from answers, and is only a hint: any node
 //! passes a call on. This module chooses the address for the first attempt, and sends nothing.
 
+use reqwest::header::HeaderValue;
 use ringwork_core::ids::Partition;
 use ringwork_core::ring::{KeyHash, RingSize};
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ pub(crate) struct Hint {
     size: RingSize,
     node: u128,
     leader: u128,
+    cluster: HeaderValue,
 }
 
 impl Hint {
@@ -26,7 +28,9 @@ impl Hint {
         let mut words = str::from_utf8(header).ok()?.split_ascii_whitespace();
 
         let size = words.next()?.parse::<u32>().ok()?.try_into().ok()?;
-        Some(Self { size, node: id(words.next()?)?, leader: id(words.next()?)? })
+        let node = id(words.next()?)?;
+        let leader = id(words.next()?)?;
+        Some(Self { size, node, leader, cluster: words.next()?.parse().ok()? })
     }
 }
 
@@ -36,10 +40,14 @@ struct Address {
     node: Option<(u128, Instant)>,
     /// It is set from a failure, or from a first try, until a node answers there.
     avoided_until: Option<Instant>,
+    /// A node of another cluster has last answered there.
+    is_foreign: bool,
 }
 
 pub(crate) struct Placement {
     addresses: Vec<Address>,
+    /// The id of the cluster that has answered first. Nodes of other clusters refuse calls that name it.
+    cluster: Option<HeaderValue>,
     size: Option<RingSize>,
     /// The size of the ring bounds it.
     leaders: BTreeMap<Partition, u128>,
@@ -47,7 +55,17 @@ pub(crate) struct Placement {
 
 impl Placement {
     pub(crate) fn new(addresses: usize) -> Self {
-        Self { addresses: vec![Address::default(); addresses], size: None, leaders: BTreeMap::new() }
+        Self {
+            addresses: vec![Address::default(); addresses],
+            cluster: None,
+            size: None,
+            leaders: BTreeMap::new(),
+        }
+    }
+
+    /// The value of the header that asks for a hint.
+    pub(crate) fn header(&self) -> HeaderValue {
+        self.cluster.clone().unwrap_or(HeaderValue::from_static("?1"))
     }
 
     /// The position of the address to ask first. `None` if any will do.
@@ -74,6 +92,17 @@ impl Placement {
         self.addresses[position].avoided_until = Some(now + AVOIDED_FOR);
     }
 
+    /// Another cluster has answered. If it has most of the addresses, it has replaced the earlier one, as in a restore.
+    pub(crate) fn note_foreign(&mut self, position: usize, now: Instant) {
+        self.addresses[position] = Address { is_foreign: true, ..Address::default() };
+        self.avoid(position, now);
+
+        let foreign_count = self.addresses.iter().filter(|address| address.is_foreign).count();
+        if 2 * foreign_count > self.addresses.len() {
+            *self = Self::new(self.addresses.len());
+        }
+    }
+
     /// A call that its method declines has no hint, but shows that the address works. One that has never given a hint
     /// may have an earlier release, so asking it more often would teach nothing.
     pub(crate) fn note_reply_without_hint(&mut self, position: usize) {
@@ -84,11 +113,15 @@ impl Placement {
     }
 
     pub(crate) fn learn(&mut self, position: usize, key: &KeyHash, hint: &Hint, now: Instant) {
+        if *self.cluster.get_or_insert_with(|| hint.cluster.clone()) != hint.cluster {
+            return self.note_foreign(position, now);
+        }
+
         if self.size.replace(hint.size) != Some(hint.size) {
             self.leaders.clear();
         }
         self.leaders.insert(hint.size.partition_of(key), hint.leader);
-        self.addresses[position] = Address { node: Some((hint.node, now)), avoided_until: None };
+        self.addresses[position] = Address { node: Some((hint.node, now)), ..Address::default() };
     }
 }
 
@@ -105,7 +138,7 @@ mod tests {
     fn after_answers(answers: &[(usize, &str)], now: Instant) -> Placement {
         let mut placement = Placement::new(2);
         for (position, nodes) in answers {
-            let hint = Hint::parse(format!("12 {nodes}").as_bytes()).unwrap();
+            let hint = Hint::parse(format!("12 {nodes} ours").as_bytes()).unwrap();
             placement.learn(*position, &key(), &hint, now);
         }
         placement
@@ -136,6 +169,19 @@ mod tests {
         assert_eq!(two_calls(&mut placement, now + KNOWN_FOR / 2), [None, None]);
         assert_eq!(two_calls(&mut placement, now + KNOWN_FOR), [Some(0), Some(1)]);
         assert_eq!(two_calls(&mut placement, now + KNOWN_FOR), [None, None]);
+    }
+
+    #[test]
+    fn another_cluster_is_accepted_only_at_most_addresses() {
+        let now = now();
+        let mut placement = after_answers(&[(0, "a b")], now);
+
+        placement.learn(1, &key(), &Hint::parse(b"12 c c theirs").unwrap(), now);
+        assert_eq!(placement.header(), "ours");
+        assert_eq!(placement.choose(&key(), now), None);
+
+        placement.note_foreign(0, now);
+        assert_eq!(placement.header(), "?1");
     }
 
     #[test]

@@ -415,7 +415,11 @@ async fn call<M: Routed>(
     let arguments =
         if M::WRITES { from_body::<M>(&request, &body) } else { from_query::<M>(&request, &query) }?;
 
+    // Visitors learn nothing about the cluster.
     let guest = Guest::of(&request);
+    let placement_header = request.headers().get(PLACEMENT_HEADER).filter(|_| guest.is_none());
+    placement_header.map_or(Ok(()), |header| placement::check_cluster(&entities.caller, header))?;
+
     let call = key_in(&request, &entities)?
         .with_arguments::<M>(Ok(arguments))
         .by(user.name())
@@ -430,8 +434,7 @@ async fn call<M: Routed>(
     })?;
     let mut response = response(carry_out::<M>(call, input::idempotency_key(&request)?, typed, &body).await?);
 
-    // Visitors learn nothing about the cluster.
-    if guest.is_none() && request.headers().contains_key(PLACEMENT_HEADER) {
+    if placement_header.is_some() {
         add_placement(&mut response, &request, &entities.caller, M::Entity::NAME);
     }
     Ok(response)
