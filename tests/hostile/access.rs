@@ -2,15 +2,17 @@
 
 use crate::client::{Answer, Connection, request};
 use crate::encrypted::{closed, start_tls_proxy};
+use crate::protobuf::{self, GET, LOG_IN, is_served};
 use crate::server::{TestServer, eventually, run, settings, within};
 use actix_web::{HttpResponse, web};
 use base64::Engine;
 use ringwork::modules::{Module, Modules};
 use ringwork::settings::Settings;
+use rustls::ClientConfig;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Routes below `/health`, one of which keeps its connection as a WebSocket does.
@@ -62,12 +64,10 @@ fn basic(login: &str) -> String {
 
 impl Secured {
     fn start() -> Self {
-        Self::start_with(|_| {})
+        Self::start_with(closed())
     }
 
-    fn start_with(change: impl FnOnce(&mut Settings)) -> Self {
-        let (mut settings, operator, files) = closed();
-        change(&mut settings);
+    fn start_with((settings, operator, files): (Settings, Arc<ClientConfig>, TempDir)) -> Self {
         let server = TestServer::start_hosting(settings, modules);
         Self { for_operator: start_tls_proxy(server.address, operator), server, files }
     }
@@ -188,32 +188,12 @@ fn tokens_expire() {
     });
 }
 
-/// Sends a message of Riak's protocol buffers whose fields are short texts. Returns whether it has succeeded.
-async fn is_served(stream: &mut TcpStream, code: u8, texts: [&str; 2]) -> bool {
-    let mut frame = vec![code];
-    for (number, text) in (1u8..).zip(texts) {
-        frame.extend([number << 3 | 2, text.len() as u8]);
-        frame.extend(text.bytes());
-    }
-    stream.write_all(&[&(frame.len() as u32).to_be_bytes(), &frame[..]].concat()).await.unwrap();
-
-    let mut answer = vec![0; within("it answers", stream.read_u32()).await.unwrap() as usize];
-    stream.read_exact(&mut answer).await.unwrap();
-    answer[0] == code + 1
-}
-
 #[test]
 fn protobuf_login_ends_with_its_token() {
-    const GET: u8 = 9;
-    const LOG_IN: u8 = 253;
-
     run(async {
-        // No other test uses this host, so the port stays free.
-        let host = if cfg!(target_os = "linux") { "127.0.0.253:0" } else { "127.0.0.1:0" };
-        let address = std::net::TcpListener::bind(host).unwrap().local_addr().unwrap();
-        let node = Secured::start_with(|settings| {
-            settings.declared.insert("kv.pb_address".to_owned(), json!(address.to_string()));
-        });
+        let (mut settings, operator, files) = closed();
+        let address = protobuf::enable(&mut settings);
+        let node = Secured::start_with((settings, operator, files));
         let logged_in = async |token: &str| {
             let mut stream = TcpStream::connect(address).await.unwrap();
             assert!(is_served(&mut stream, LOG_IN, ["bob", token]).await);

@@ -14,6 +14,8 @@ mod dialects;
 mod encrypted;
 mod noise;
 mod overload;
+mod pipelines;
+mod protobuf;
 mod rows;
 mod server;
 mod slow;

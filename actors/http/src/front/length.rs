@@ -18,3 +18,8 @@ pub(super) fn announce_if_asked(response: &mut ServiceResponse<BoxBody>) {
         response.headers_mut().insert(LENGTH, HeaderValue::from(length_bytes));
     }
 }
+
+/// The size of a body that is in memory; 0 for a stream.
+pub(super) fn sized_bytes(body: &impl MessageBody) -> usize {
+    if let BodySize::Sized(bytes) = body.size() { bytes as usize } else { 0 }
+}

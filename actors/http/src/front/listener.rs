@@ -121,7 +121,8 @@ where
 
     let of_library = application.clone();
     let with_groups = fn_service(move |request: Request| {
-        let (exchange, call) = (request.conn_data::<Rc<Exchange>>(), |request| of_library.call(request));
+        let (exchange, application) = (request.conn_data::<Rc<Exchange>>(), of_library.clone());
+        let call = move |request| application.call(request);
         match exchange.and_then(|exchange| Some((exchange.group()?, exchange.clone()))) {
             None => call(request).left_future(),
             Some((group, exchange)) => pipeline::run(exchange, *group, request, call).map(Ok).right_future(),
@@ -142,8 +143,8 @@ where
         let (application, library) = (application.clone(), library.clone());
         Box::pin(async move {
             let Ok(()) = poll_fn(|context| application.poll_ready(context)).await else { return };
-            let next =
-                connection.serve_directly(peer, head_timeout, |request| application.call(request)).await;
+            let call = move |request| application.call(request);
+            let next = connection.serve_directly(peer, head_timeout, call).await;
             if next.is_ok_and(|next| next == Next::Library) {
                 let protocol = connection.protocol();
                 connection.lend(|lent| library.call((lent, protocol, peer))).await;

@@ -1,6 +1,9 @@
-//! How many pipelined requests of one connection run at the same time, in any protocol.
+//! How many pipelined requests of one connection run at the same time, in any protocol, and how much memory their
+//! answers may hold.
 
 use super::InFlightLimit;
+use std::cell::Cell;
+use std::rc::Rc;
 
 /// Large answers share one budget, and their size is unknown until they are read. So a connection begins with few.
 const REQUESTS_FIRST: usize = 4;
@@ -8,6 +11,8 @@ const REQUESTS_MIN: usize = 2;
 const REQUESTS_MAX: usize = 32;
 /// The number grows as long as the answers of a group stay below this size.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// A group reaches this size only if its answers are much larger than those of the group before it.
+const BACKLOG_BYTES_MAX: usize = 4 * ANSWER_BYTES_MAX;
 
 /// Finds the key in the path of a module's route: see `Module::pipelined`.
 pub type KeyOfPath = fn(&str) -> Option<Vec<u8>>;
@@ -32,5 +37,46 @@ impl Overlap {
     #[must_use]
     pub fn after(self, answer_bytes: usize) -> Self {
         Self(if answer_bytes > ANSWER_BYTES_MAX { REQUESTS_MIN } else { (2 * self.0).min(REQUESTS_MAX) })
+    }
+}
+
+/// The answers of one group, which stay in memory until the client reads them. All connections share one budget for
+/// that. So beyond a limit the answers of reads are dropped, and each of those reads is repeated when its turn comes.
+#[derive(Clone, Default)]
+pub struct Backlog(Rc<Cell<usize>>);
+
+impl Backlog {
+    /// Counts an answer. Returns false if the caller has to drop it, and to repeat the request later.
+    pub fn keeps(&self, answer_bytes: usize, is_repeatable: bool) -> bool {
+        let keeps = !is_repeatable || self.0.get() <= BACKLOG_BYTES_MAX;
+        if keeps {
+            self.0.set(self.0.get() + answer_bytes);
+        }
+        keeps
+    }
+}
+
+/// For each request of a group, whether it may be repeated later. A read may not if it would then see a write that the
+/// client has sent after it. The function gives the key of a request, and whether it only reads.
+pub fn repeatable<'a, R, K: PartialEq>(
+    requests: &'a [R],
+    describe: impl Fn(&'a R) -> (K, bool),
+) -> Vec<bool> {
+    let is_repeatable = |(position, request)| {
+        let (key, is_read) = describe(request);
+        let mut later = requests[position..].iter().map(&describe);
+        is_read && later.all(|(later_key, is_later_read)| is_later_read || later_key != key)
+    };
+    requests.iter().enumerate().map(is_repeatable).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_before_a_write_of_its_key_is_not_repeatable() {
+        let requests = [('a', true), ('b', true), ('a', false), ('a', true)];
+        assert_eq!(repeatable(&requests, |request| *request), [false, true, false, true]);
     }
 }

@@ -33,6 +33,7 @@ pub trait PlainRoutes: Send + Sync {
 }
 
 /// The parts of a request, as they were sent.
+#[derive(Clone)]
 #[allow(missing_docs)]
 pub struct PlainRequest<'a> {
     pub method: Method,
@@ -178,6 +179,13 @@ impl Answer {
         match self {
             Self::Parts(parts) => parts.status,
             Self::Response(response) => response.status(),
+        }
+    }
+
+    pub(super) fn body_bytes(&self) -> usize {
+        match self {
+            Self::Parts(parts) => parts.body.len(),
+            Self::Response(response) => super::length::sized_bytes(response.body()),
         }
     }
 

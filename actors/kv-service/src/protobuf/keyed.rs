@@ -7,6 +7,7 @@ use crate::service::Riak;
 use ringwork_cluster::request::in_key_order;
 use ringwork_http::front::access::Caller;
 use ringwork_http::front::budget::Reserved;
+use ringwork_http::front::overlap::{Backlog, repeatable};
 use ringwork_http::front::session::{Admitted, Outcome};
 use std::io;
 
@@ -49,18 +50,31 @@ impl Connection<'_> {
             received.push(self.receive().await?);
         }
 
+        let backlog = Backlog::default();
+        let repeatable = repeatable(&received, |received| match received {
+            Ok((request, _)) => (request.key(), request.verb() == "GET"),
+            Err(_) => (None, false),
+        });
+
         let (begun, mut calls) = (self.riak.app.core.clock.moment(), Vec::with_capacity(received.len()));
         for (position, received) in received.into_iter().enumerate() {
             // A key that the node generates is a new one.
             let request = received.as_ref().ok().map(|(request, _)| request);
-            let (key, verb) = (request.and_then(Request::key).ok_or(position), request.map(Request::verb));
-            let (riak, admitted) = (self.riak.clone(), self.session.admit().await);
+            let (key, verb) =
+                (request.and_then(Request::key).cloned().ok_or(position), request.map(Request::verb));
+            let copy = request.filter(|_| repeatable[position]).and_then(Request::copy_of_read);
+            let (riak, backlog, admitted) = (self.riak.clone(), backlog.clone(), self.session.admit().await);
             let call = async move {
                 let served = match (received, &admitted) {
                     (Err(failure), _) => Err(failure),
                     (_, Err(problem)) => Err(problem.clone().into()),
                     (Ok((request, _room)), Ok(admitted)) => answer(&riak, admitted.caller(), request).await,
                 };
+
+                // In place of an answer that the backlog does not keep, the call returns its request.
+                let is_kept =
+                    backlog.keeps(served.as_ref().map_or(0, |frame| frame.bytes.len()), copy.is_some());
+                let served = copy.filter(|_| !is_kept).map_or(Ok(served), Err);
                 (served, verb, admitted.map(Admitted::answered).ok())
             };
             // The future has some kilobytes, and would be copied at each step on its way into a task.
@@ -76,6 +90,14 @@ impl Connection<'_> {
             }
             let (served, verb, admitted) = task.await.map_err(io::Error::other)?;
             unsent.push(admitted);
+            let served = match served {
+                Ok(served) => served,
+                Err(request) => {
+                    self.write(&std::mem::take(&mut output)).await?;
+                    Box::pin(self.admit(request)).await?;
+                    continue;
+                }
+            };
 
             let outcome = if let Err(Failure::Told(outcome, _)) = &served { *outcome } else { Outcome::Done };
             verb.into_iter().for_each(|verb| self.session.note("kv", verb, outcome, begun));

@@ -171,15 +171,25 @@ impl Request {
     }
 
     /// The key, without its bucket; `None` also if the node is to generate one.
-    pub(super) fn key(&self) -> Option<Bytes> {
+    pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Get(Get { key, .. })
             | Self::Delete(Delete { key, .. })
             | Self::AddToCounter(AddToCounter { key, .. })
             | Self::GetCounter(GetCounter { key, .. })
-            | Self::Fetch(Fetch { key, .. }) => Some(key.clone()),
-            Self::Put(put) => put.key.clone().filter(|key| !key.is_empty()),
-            Self::Update(update) => update.key.clone().filter(|key| !key.is_empty()),
+            | Self::Fetch(Fetch { key, .. }) => Some(key),
+            Self::Put(put) => put.key.as_ref().filter(|key| !key.is_empty()),
+            Self::Update(update) => update.key.as_ref().filter(|key| !key.is_empty()),
+            _ => None,
+        }
+    }
+
+    /// A copy of a request that only reads one key.
+    pub(super) fn copy_of_read(&self) -> Option<Self> {
+        match self {
+            Self::Get(get) => Some(Self::Get(get.clone())),
+            Self::GetCounter(get) => Some(Self::GetCounter(get.clone())),
+            Self::Fetch(fetch) => Some(Self::Fetch(fetch.clone())),
             _ => None,
         }
     }

@@ -46,7 +46,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         &mut self,
         peer: Option<SocketAddr>,
         head_timeout: Duration,
-        call: impl Fn(Request) -> F,
+        call: impl Fn(Request) -> F + Clone + 'static,
     ) -> io::Result<Next>
     where
         F: Future<Output = Result<Response<BoxBody>, Response<BoxBody>>> + 'static,
@@ -95,7 +95,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             let response = match group {
                 None => self.while_writing(pin!(call(last))).await?.unwrap_or_else(|error| error),
                 Some(group) => {
-                    self.while_writing(pipeline::run(exchange.clone(), group, last, &call).as_mut()).await?
+                    self.while_writing(pipeline::run(exchange.clone(), group, last, call.clone()).as_mut())
+                        .await?
                 }
             };
             self.answer(&mut codec, response).await?;

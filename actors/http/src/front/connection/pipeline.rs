@@ -8,14 +8,19 @@
 use super::Exchange;
 use super::head::{self, Simple};
 use crate::front::AppState;
+use crate::front::length::sized_bytes;
+use crate::front::overlap::{Backlog, repeatable};
 use crate::front::plain::PlainRoutes;
 use actix_http::h1::{Codec, Message};
 use actix_http::{
-    ConnectionType, HttpMessage, Request, Response, ResponseHead, ServiceConfig, StatusCode, Version,
+    ConnectionType, HttpMessage, Method, Request, RequestHead, Response, ResponseHead, ServiceConfig,
+    StatusCode, Version,
 };
 use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::http::header::CONTENT_LENGTH;
 use actix_web::web;
 use bytes::BytesMut;
+use futures_util::FutureExt;
 use ringwork_cluster::request::in_key_order;
 use std::future::poll_fn;
 use std::io;
@@ -24,6 +29,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use tokio::task::JoinHandle;
 use tokio_util::codec::{Decoder, Encoder};
 
 /// No further answer is encoded while this many bytes wait for the client.
@@ -96,42 +102,61 @@ impl Pipelines {
     }
 }
 
+/// Whether a request is a read that has nothing but its head.
+fn is_bare_read(request: &Request) -> bool {
+    request.method() == Method::GET && request.headers().get(CONTENT_LENGTH).is_none_or(|bytes| bytes == "0")
+}
+
 /// Runs a group with its last request, and returns the answer to that. `call` must do nothing until it is polled.
-pub(crate) fn run<F, E>(
+pub(crate) fn run<F>(
     exchange: Rc<Exchange>,
-    Group { earlier, last_key, mut codec }: Group,
+    Group { earlier: mut requests, last_key, mut codec }: Group,
     last: Request,
-    call: impl Fn(Request) -> F,
+    call: impl Fn(Request) -> F + 'static,
 ) -> Pin<Box<dyn Future<Output = Response<BoxBody>>>>
 where
-    F: Future<Output = Result<Response<BoxBody>, E>> + 'static,
-    E: Into<Response<BoxBody>> + 'static,
+    F: Future<Output = Result<Response<BoxBody>, Response<BoxBody>>> + 'static,
 {
-    let (underway, peer) = (exchange.clone().begin(None), last.peer_addr());
-    let earlier = earlier.into_iter().map(|(key, mut request)| {
-        request.head_mut().peer_addr = peer;
+    let underway = exchange.clone().begin(None);
+    for (_, request) in &mut requests {
+        request.head_mut().peer_addr = last.peer_addr();
         request.extensions_mut().insert(exchange.clone());
-        (key, request)
+    }
+    requests.push((last_key, last));
+
+    // In place of an answer that the backlog has not kept, a call returns the head of its request.
+    let backlog = Backlog::default();
+    let repeatable = repeatable(&requests, |(key, request)| (key, is_bare_read(request)));
+    let calls = requests.into_iter().zip(repeatable).map(|((key, request), is_repeatable)| {
+        let (head, backlog) = (is_repeatable.then(|| Box::new(request.head().clone())), backlog.clone());
+        let keep = move |result: Result<_, _>| {
+            let response: Response<BoxBody> = result.unwrap_or_else(|error| error);
+            let is_kept = backlog.keeps(sized_bytes(response.body()), is_repeatable);
+            head.filter(|_| !is_kept).map_or(Ok(response), Err)
+        };
+        (key, call(request).map(keep))
     });
 
     // Each is a task of its own, so that it goes on while the client does not read.
-    let calls: Vec<_> =
-        earlier.chain([(last_key, last)]).map(|(key, request)| (key, call(request))).collect();
-    let mut running: Vec<_> = in_key_order(calls).map(actix_rt::spawn).collect();
+    let mut running: Vec<_> = in_key_order(Vec::from_iter(calls)).map(actix_rt::spawn).collect();
 
     Box::pin(async move {
         let (_underway, last) = (underway, running.pop());
-        let answer = |ended: Result<Result<_, E>, _>| {
-            ended.map_or_else(
-                |_| Response::internal_server_error(),
-                |result| result.unwrap_or_else(Into::into),
-            )
+        let answer = async |task: JoinHandle<Result<_, Box<RequestHead>>>| match task.await {
+            Ok(Ok(response)) => response,
+            Ok(Err(head)) => {
+                let mut request = Request::new();
+                *request.head_mut() = *head;
+                request.extensions_mut().insert(exchange.clone());
+                call(request).await.unwrap_or_else(|error| error)
+            }
+            Err(_) => Response::internal_server_error(),
         };
 
         // The later requests have begun, so the connection can close only after their answers.
         let (mut must_close, mut answer_bytes) = (false, 0);
         for task in running {
-            let mut response = answer(task.await);
+            let mut response = answer(task).await;
             // The library reuses heads, and leaves the version of an earlier answer in them.
             response.head_mut().version = Version::HTTP_11;
             if !response.keep_alive() {
@@ -150,13 +175,11 @@ where
         }
 
         let Some(last) = last else { return Response::internal_server_error() };
-        let mut response = answer(last.await);
+        let mut response = answer(last).await;
         if must_close {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
-        if let BodySize::Sized(bytes) = response.body().size() {
-            answer_bytes += bytes as usize;
-        }
+        answer_bytes += sized_bytes(response.body());
         exchange.overlap.set(exchange.overlap.get().after(answer_bytes));
         response
     })

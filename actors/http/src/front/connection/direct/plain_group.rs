@@ -6,13 +6,16 @@ use crate::front::admission::{PlainAdmission, Sending};
 use crate::front::connection::head::{self, NotPlain, Simple};
 use crate::front::connection::pipeline::{Key, OUTPUT_BYTES_MAX, Pipelines};
 use crate::front::connection::{Connection, Exchange, HELD_BYTES_MAX};
+use crate::front::overlap::{Backlog, repeatable};
 use crate::front::plain::{Answer, PlainRequest, PlainRoutes};
-use actix_http::ServiceConfig;
+use crate::front::problem::Problem;
 use actix_http::h1::Codec;
+use actix_http::{Method, ServiceConfig};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{Stream, StreamExt};
 use httparse::Header;
 use ringwork_cluster::request::in_key_order;
+use ringwork_core::routing::quorum::Refusal;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -27,8 +30,7 @@ type HeaderSpace<'bytes> = [MaybeUninit<Header<'bytes>>; PLAIN_HEADERS_MAX];
 /// The requests at the start of a connection's input that may overlap.
 #[derive(Default)]
 struct PlainGroup<'a> {
-    keys: Vec<Key>,
-    requests: Vec<PlainRequest<'a>>,
+    requests: Vec<(Key, PlainRequest<'a>)>,
     length_bytes: usize,
 }
 
@@ -49,8 +51,7 @@ impl<'a> PlainGroup<'a> {
             };
             let Some(key) = pipelines.key_of(request.path) else { break };
 
-            group.keys.push(key);
-            group.requests.push(request);
+            group.requests.push((key, request));
             group.length_bytes += length_bytes;
         }
         (!group.requests.is_empty()).then_some(group)
@@ -58,9 +59,10 @@ impl<'a> PlainGroup<'a> {
 }
 
 /// Adds the answers to the output in their order, as fast as the client reads them. Keep the result until they are
-/// flushed.
-async fn write_answers(
-    running: &mut (impl Stream<Item = (Sending, Answer)> + Unpin),
+/// flushed. In place of an answer that the [`Backlog`] has not kept, `running` has the request.
+async fn write_answers<'a>(
+    running: &mut (impl Stream<Item = (Sending, Result<Answer, &'a PlainRequest<'a>>)> + Unpin),
+    repeat: impl AsyncFn(PlainRequest<'a>) -> Answer,
     exchange: &Exchange,
     config: &ServiceConfig,
     codec: &mut Codec,
@@ -74,8 +76,12 @@ async fn write_answers(
         let Some((sending, answer)) = next else { break };
         unflushed.push(sending);
 
+        let answer = match answer {
+            _ if exchange.is_broken.get() => continue,
+            Ok(answer) => answer,
+            Err(request) => Box::pin(repeat(request.clone())).await,
+        };
         match answer {
-            _ if exchange.is_broken.get() => {}
             Answer::Parts(parts) if exchange.output.borrow().len() < OUTPUT_BYTES_MAX => {
                 body_bytes += parts.body.len();
                 parts.write(config, &mut exchange.output.borrow_mut());
@@ -99,6 +105,26 @@ async fn write_answers(
 
     exchange.overlap.set(exchange.overlap.get().after(body_bytes));
     unflushed
+}
+
+/// The client may have waited for long, so the request is admitted anew.
+async fn repeat_read(
+    pipelines: &Pipelines,
+    routes: &dyn PlainRoutes,
+    exchange: &Exchange,
+    peer: Option<SocketAddr>,
+    mut request: PlainRequest<'_>,
+) -> Answer {
+    let admission = PlainAdmission::of(&pipelines.state, exchange, peer, &mut request);
+    let Some((admission, work)) = admission.zip(routes.answer(&request)) else {
+        let why = "the node is busy or stopping, or the login has changed since the request arrived";
+        let refusal = Problem::refused(&Refusal::Unavailable(why.to_owned()));
+        return Answer::Response(refusal.of_a_read().response());
+    };
+
+    let mut answer = admission.cause().around(work).await;
+    admission.end(routes, &request, &mut answer);
+    answer
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
@@ -135,22 +161,29 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let mut spaces = vec![[MaybeUninit::uninit(); PLAIN_HEADERS_MAX]; requests_max];
         let Some(mut group) = PlainGroup::read(pipelines, bytes, &mut spaces) else { return Ok(None) };
 
-        let calls = group.requests.iter_mut().map(|request| {
+        let backlog = &Backlog::default();
+        let repeatable = repeatable(&group.requests, |(key, request)| (key, request.method == Method::GET));
+        let calls = group.requests.iter_mut().zip(repeatable).map(|((key, request), is_repeatable)| {
             let admission = PlainAdmission::of(&pipelines.state, &exchange, peer, request)?;
             let request = &*request;
             let work = routes.answer(request)?;
-            Some(async move {
+            Some((&*key, async move {
                 let mut answer = admission.cause().around(work).await;
-                (admission.end(routes, request, &mut answer), answer)
-            })
+                let sending = admission.end(routes, request, &mut answer);
+                (
+                    sending,
+                    if backlog.keeps(answer.body_bytes(), is_repeatable) { Ok(answer) } else { Err(request) },
+                )
+            }))
         });
         let Some(calls) = calls.collect::<Option<Vec<_>>>() else { return Ok(None) };
 
-        let mut running = FuturesOrdered::from_iter(in_key_order(group.keys.into_iter().zip(calls)));
+        let mut running = FuturesOrdered::from_iter(in_key_order(calls));
+        let repeat = async |request| repeat_read(pipelines, routes, &exchange, peer, request).await;
 
         // What follows the group in these bytes is held, too.
         let room_bytes = HELD_BYTES_MAX.saturating_sub(bytes.len() - group.length_bytes);
-        let writing = write_answers(&mut running, &exchange, &pipelines.config, codec);
+        let writing = write_answers(&mut running, repeat, &exchange, &pipelines.config, codec);
         let written = self.while_reading_up_to(room_bytes, pin!(writing)).await;
 
         // A client may close the connection without reading. Its writes must not break off halfway then.
