@@ -10,6 +10,7 @@ mod of_kv;
 mod paused_queries;
 mod pipelines;
 mod recovery;
+mod stale_first_replica;
 #[path = "../examples/subscriptions.rs"]
 mod subscriptions;
 mod time;
@@ -86,6 +87,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
         "slow-fallback" => lagging_replicas::slow_fallback(seed),
+        "stale-first-replica" => stale_first_replica::run(seed),
         "paused-queries" => paused_queries::run(seed),
         "readers" => time::readers::run(seed, readable),
         "deletions" => time::deletions::run(seed, readable),

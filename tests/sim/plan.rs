@@ -66,10 +66,22 @@ fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
         ..plan_of(seed)
     };
     match mutant {
-        // Few requests, because a stalled node is detected as down as soon as requests wait for it.
+        // Few requests, because a stalled node is detected as down as soon as requests wait for it. The pauses between
+        // faults give them time to write something that can be transferred.
         Mutant::IgnoreHeirsOffer => {
-            Plan { spares: 2, clients: 1, pause_max: Duration::from_secs(1), ..only("to-and-fro", 1) }
+            Plan { spares: 2, clients: 1, pause_max: Duration::from_secs(1), ..only("to-and-fro", 8) }
         }
+        // Slow transfers that are cut often, so that some resume after writes to keys that they have sent.
+        Mutant::ForgetDirty => Plan {
+            founders: 3,
+            spares: 2,
+            skews_ms: Vec::new(),
+            forgets: 0,
+            batch_items_max: 1,
+            transfer_bytes_per_second: Some(2000),
+            faults: vec!["membership", "reset", "reset", "reset", "reset", "reset"],
+            ..only("reset", 1)
+        },
         // The order of writes is guaranteed only while the clocks are correct.
         Mutant::ForgetRequestTime => Plan {
             skews_ms: Vec::new(),

@@ -69,6 +69,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
                     "late-copies",
                     "slow-fallback",
                     "missing-parts",
+                    "stale-first-replica",
                     "paused-queries",
                     "readers",
                     "deletions",

@@ -16,7 +16,7 @@ use std::time::Duration;
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
 /// The same for the history check.
-const HISTORY_REGRESSIONS: [(&str, &str, u64); 32] = [
+const HISTORY_REGRESSIONS: [(&str, &str, u64); 33] = [
     ("late_send_at_start_stays_deleted", "chat", 3_600_359),
     ("delete_by_query_at_start_keeps_new_version", "search", 3_600_035),
     ("absence_right_after_join_is_noticed", "kv", 3_600_315),
@@ -27,6 +27,7 @@ const HISTORY_REGRESSIONS: [(&str, &str, u64); 32] = [
     ("complete_node_has_its_late_copies", "late-copies", 1),
     ("complete_node_has_copies_of_slow_fallback", "slow-fallback", 0),
     ("replica_without_parts_gets_whole_set", "missing-parts", 0),
+    ("first_replica_gets_a_missed_write_before_a_call", "stale-first-replica", 0),
     ("queries_go_on_while_a_node_pauses", "paused-queries", 1),
     ("readers_miss_nothing", "readers", 1),
     ("deletions_are_final", "deletions", 1),

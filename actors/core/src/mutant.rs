@@ -241,7 +241,7 @@ impl Mutant {
         (Self::ReturnOwnCopy, "busy-counters"),
         (Self::SkipReceipts, "busy-retries"),
         (Self::TellStaleReplica, "busy-actors"),
-        (Self::CallUnreadReplica, "busy-actors"),
+        (Self::CallUnreadReplica, "stale-first-replica"),
         (Self::ShareOpenChanges, "busy-actors"),
         (Self::HideDegradedRead, "busy-actors"),
         (Self::StoreUnchecked, "subscriptions"),

@@ -262,9 +262,20 @@ async fn power_loss(sites: &Sites) -> Checked {
     load.run_at(0, 3000).await;
     sites.wait(0, LINK, Goal::Sent).await?;
 
+    // A node also syncs for other reasons every few seconds, so the power fails soon after an object has arrived.
+    require(load.put(0, "last").await, "the last object is not written")?;
+    let has_last = async || require(load.has(1, "last").await?, "the last object is missing");
+    sites.until("the last object arrives", has_last).await?;
+    pass(200).await;
     let target = sites.world(1);
     join_all((1..=3).map(|node| target.lose_power(node, 0))).await;
+
+    // The link would notice a loss, and hide it by sending the items again.
+    sites.weather[0].set(Weather::Cut);
     (1..=3).for_each(|node| target.start(node));
+    sites.until("the target has what it has confirmed", has_last).await?;
+
+    sites.weather[0].set(Weather::Calm);
     load.check_equal().await
 }
 

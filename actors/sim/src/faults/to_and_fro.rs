@@ -38,12 +38,17 @@ impl Fault for ToAndFro {
                 return false;
             };
             let joins = take_in(world, draw, at, number, None);
-            let (joined, giver) = futures_util::future::join(joins, stall_a_giver(world, at, number)).await;
+            let (joined, giver) = futures_util::future::join(joins, slow_a_giver(world, at, number)).await;
             let Some(giver) = giver.filter(|_| joined) else { return joined };
             world.count("stalled givers");
             // Let the sender send all that it can without an acknowledgement.
             world.while_faults(between(draw, 10, 250)).await;
             let _ = world.change(at, Change::Leave { node: Some(format!("n{number}")) }).await;
+
+            // A plan and a commit ask all members for their disks, and would wait for one that is stalled. The stall
+            // also holds up the news of the commit, which is still on its way.
+            world.note(&format!("n{giver} hears nothing for a while"));
+            world.around.network.stall_towards(giver, 2000, 4000);
             world.while_faults(between(draw, 2000, 6000)).await;
             world.around.network.set_late_answers(giver, number, false);
             true
@@ -51,8 +56,8 @@ impl Fault for ToAndFro {
     }
 }
 
-/// Waits until a node other than the claimant has a transfer to the new node, and stalls that sender's connections.
-async fn stall_a_giver(world: &Rc<World>, claimant: u8, to: u8) -> Option<u8> {
+/// Waits until a node other than the claimant has a transfer to the new node, and delays the answers to it.
+async fn slow_a_giver(world: &Rc<World>, claimant: u8, to: u8) -> Option<u8> {
     for _ in 0..LOOKS {
         let giver = world.machines.iter().filter(|machine| machine.number != claimant).find(|machine| {
             let Some(core) = machine.core() else { return false };
@@ -62,9 +67,8 @@ async fn stall_a_giver(world: &Rc<World>, claimant: u8, to: u8) -> Option<u8> {
                 .any(|line| line.direction == Direction::Out && *core.name_of(line.peer) == *format!("n{to}"))
         });
         if let Some(giver) = giver {
-            world.note(&format!("n{} gives to n{to}, and hears nothing for a while", giver.number));
+            world.note(&format!("n{} gives to n{to}, and gets late answers", giver.number));
             world.around.network.set_late_answers(giver.number, to, true);
-            world.around.network.stall_towards(giver.number, 2000, 4000);
             return Some(giver.number);
         }
         world.while_faults(LOOK_PAUSE).await;
