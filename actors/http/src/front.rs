@@ -34,6 +34,7 @@ pub mod problem;
 pub mod request_span;
 pub mod session;
 pub mod spare;
+mod time_limit;
 pub mod traffic;
 pub mod typescript;
 mod unread;

@@ -4,7 +4,7 @@
 use super::connection::{Client, Exchange};
 use super::guest::{self, Guest};
 use super::plain::PlainRequest;
-use super::{AppState, Problem};
+use super::{AppState, Problem, time_limit};
 use crate::security::permission::Needed;
 use crate::security::{AccessRequest, Decision, Denied, Login, Recognized, Security};
 use crate::visitors::quota::Place;
@@ -140,7 +140,7 @@ pub(super) async fn check(
     }
     // It arrives a moment after a join, and may say that a login is required.
     if state.core.metadata.is_awaited() && !is_for_operators(request) {
-        Box::pin(wait_confirmed(state)).await;
+        Box::pin(wait_confirmed(state, request)).await;
     }
     if let Some(visitors) = state.security.visitors()
         && Box::pin(guest::admit(state, visitors, request, exchange)).await?
@@ -166,7 +166,7 @@ pub(super) async fn check(
         // Both are rare, and their futures are large.
         Box::pin(catch_up(&state.core)).await;
         if is_change {
-            Box::pin(wait_confirmed(state)).await;
+            Box::pin(wait_confirmed(state, request)).await;
         }
         if is_locked(state) || security.is_required() {
             log_in(state, request, exchange).await?;
@@ -234,13 +234,14 @@ pub(super) fn by_token(
 }
 
 /// Members report their metadata a moment after an exchange.
-async fn wait_confirmed(state: &AppState) {
+async fn wait_confirmed(state: &AppState, request: &HttpRequest) {
     let confirmed = async {
         while !state.core.metadata.is_confirmed() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let _ = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await;
+    let limit = time_limit::in_query(request.query_string()).unwrap_or(Duration::MAX);
+    let _ = tokio::time::timeout(CONFIRMED_WITHIN.min(limit), confirmed).await;
 }
 
 /// Checks the certificate or login by what this node knows now.

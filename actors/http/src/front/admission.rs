@@ -13,7 +13,7 @@ use super::problem::{OUTCOME, Problem};
 use super::request_span::RequestSpan;
 use super::traffic::outcome_with;
 use super::unread::Unread;
-use super::{access, audit, length};
+use super::{access, audit, length, time_limit};
 use crate::visitors::routes::{Audience, DeepLinks};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
@@ -169,6 +169,10 @@ pub async fn admit(
         true => Box::pin(access::check(&state, request.request(), exchange.as_deref())).await,
         false => Ok(()),
     };
+    if time_limit::in_query(request.query_string()).is_some() {
+        time_limit::shorten(&mut request, state.core.clock.moment().saturating_sub(begun));
+    }
+
     let refusal = unreadable.or_else(|| match () {
         () if login.is_err() => login.as_ref().err().cloned(),
         () if open => None,
