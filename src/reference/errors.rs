@@ -334,9 +334,9 @@ pub(super) const CHANGES: &[Row] = &[
     (
         "409",
         &["other-release", "other-cluster"],
-        "the two nodes have no protocol in common, or one sent a message of a later release; the state \
-         belongs to another cluster",
-        "run the same release; use a seed of the right cluster",
+        "the two nodes have no protocol in common, or one sent a message of a later release; the state, \
+         or the Rust client, belongs to another cluster",
+        "run the same release; use an address of the right cluster",
     ),
     (
         "409",
