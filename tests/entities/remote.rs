@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -200,18 +200,22 @@ async fn no_call_runs_in_another_cluster_that_has_taken_an_address_over() {
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let ours = serve_in(directories[0].path(), Modules::default().entity::<Purse>()).await;
     let theirs = serve_in(directories[1].path(), Modules::default().entity::<Purse>()).await;
-    let traffic = Arc::<Traffic>::default();
-    let taken_over = own_address();
-    let purses = purses_at(&[counting(ours.address(), traffic.clone()).await, taken_over]);
-    assert_eq!(purses.at("ann").deposit(1).await, Ok(1));
+    let traffic = [(); 2].map(|()| Arc::<Traffic>::default());
+    let purses = purses_at(&join_all(traffic.iter().map(|it| counting(ours.address(), it.clone()))).await);
 
-    counting_at(taken_over, theirs.address(), Arc::default()).await;
-    traffic.hangs.store(true, SeqCst);
-    let deposited = purses.at("ann").deposit(1).within(Duration::from_secs(4)).await;
-    assert!(matches!(deposited, Err(RemoteError::Unknown { .. })), "{deposited:?}");
+    // Each address serves a call while the other one hangs.
+    for hanging in &traffic {
+        hanging.hangs.store(true, SeqCst);
+        assert_eq!(purses.at("ann").deposit(0).await, Ok(0));
+        hanging.hangs.store(false, SeqCst);
+    }
+
+    ours.stop().await.unwrap();
+    traffic[1].taken_over_by.set(theirs.address()).unwrap();
+    let deposited = purses.at("ann").deposit(1).within(Duration::from_secs(3)).await;
+    assert!(deposited.is_err(), "{deposited:?}");
     assert_eq!(purses_at(&[theirs.address()]).at("ann").deposit(0).await, Ok(0));
-
-    join_all([ours, theirs].map(async |node| node.stop().await.unwrap())).await;
+    theirs.stop().await.unwrap();
 }
 
 /// What a proxy has seen, and whether it still passes anything on.
@@ -221,14 +225,12 @@ struct Traffic {
     by_leader: AtomicUsize,
     passed_on: AtomicUsize,
     hangs: AtomicBool,
+    /// New connections go to this node instead.
+    taken_over_by: OnceLock<SocketAddr>,
 }
 
 /// Counts the answers of a node by whether it leads their key.
 async fn counting(node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
-    counting_at(own_address(), node, traffic).await
-}
-
-async fn counting_at(address: SocketAddr, node: SocketAddr, traffic: Arc<Traffic>) -> SocketAddr {
     async fn count(mut answers: OwnedReadHalf, mut client: OwnedWriteHalf, traffic: &Traffic) -> Option<()> {
         let mut bytes = vec![0; 4096];
         loop {
@@ -248,7 +250,8 @@ async fn counting_at(address: SocketAddr, node: SocketAddr, traffic: Arc<Traffic
         }
     }
 
-    let listener = TcpListener::bind(address).await.unwrap();
+    let listener = TcpListener::bind(own_address()).await.unwrap();
+    let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let traffic = traffic.clone();
@@ -256,7 +259,10 @@ async fn counting_at(address: SocketAddr, node: SocketAddr, traffic: Arc<Traffic
 
             tokio::spawn(async move {
                 let (mut sent, client) = client.into_split();
-                let (answers, mut requests) = TcpStream::connect(node).await.unwrap().into_split();
+                let Ok(node) = TcpStream::connect(traffic.taken_over_by.get().unwrap_or(&node)).await else {
+                    return;
+                };
+                let (answers, mut requests) = node.into_split();
                 tokio::select! {
                     _ = tokio::io::copy(&mut sent, &mut requests) => {}
                     _ = count(answers, client, &traffic) => {}

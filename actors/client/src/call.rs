@@ -165,13 +165,18 @@ impl Prepared {
     }
 
     async fn repeat_as_it_is(&self, idempotency_key: &str, within: Duration) -> Result<Vec<u8>, Failure> {
-        let attempt = |node: Url, within| self.attempt(self.request(&node, idempotency_key, within));
+        let attempt =
+            |node: Url, header, within| self.attempt(self.request(&node, idempotency_key, within), header);
         let key = KeyHash::of(self.entity, self.to.key.as_bytes());
         self.to.remote.repeat(Some(key), within, attempt).await
     }
 
-    async fn attempt(&self, request: Result<RequestBuilder, Miss>) -> Result<(Vec<u8>, Option<Hint>), Miss> {
-        let request = match self.to.remote.placement_header() {
+    async fn attempt(
+        &self,
+        request: Result<RequestBuilder, Miss>,
+        placement_header: Option<HeaderValue>,
+    ) -> Result<(Vec<u8>, Option<Hint>), Miss> {
+        let request = match placement_header {
             Some(header) => request?.header(PLACEMENT_HEADER, header),
             None => request?,
         };

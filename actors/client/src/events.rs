@@ -100,7 +100,7 @@ impl RemoteFollower {
 
     async fn connect(&mut self) -> Result<(), RemoteError> {
         let Self { remote, entity, key, last_id, .. } = &*self;
-        let open = |node: Url, _| {
+        let open = |node: Url, _, _| {
             let route = nodes::route(&node, [entity, key, "events"]);
             Stream::open(remote, route, *last_id).map_ok(|opened| (opened, None))
         };

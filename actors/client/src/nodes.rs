@@ -157,6 +157,8 @@ pub(crate) struct Problem {
     /// What a method has returned as its `Err`.
     #[serde(default)]
     pub(crate) error: serde_json::Value,
+    /// The id of the node's cluster, if the call was meant for another one.
+    cluster: Option<String>,
 }
 
 /// Why one attempt has no reply.
@@ -164,7 +166,7 @@ pub(crate) enum Miss {
     /// The node has done nothing, and another attempt may succeed.
     Refused(String),
     /// The node has done nothing, because it is of another cluster.
-    Foreign(String),
+    Foreign { why: String, cluster: HeaderValue },
     /// The request was not sent.
     Unreached(String),
     /// The node may have carried the request out.
@@ -189,11 +191,13 @@ impl From<reqwest::Error> for Miss {
 }
 
 impl Miss {
-    pub(crate) fn of(status: u16, Problem { code, detail, .. }: Problem) -> Self {
+    pub(crate) fn of(status: u16, Problem { code, detail, cluster, .. }: Problem) -> Self {
         let is_of_a_version = ["no-such-route", "bad-body", "unknown-parameter"].contains(&code.as_str());
         match status {
             504 => Self::Unknown(detail),
-            409 if code == "other-cluster" => Self::Foreign(detail),
+            409 if let Some(Ok(cluster)) = cluster.map(HeaderValue::try_from) => {
+                Self::Foreign { why: detail, cluster }
+            }
             // A right token never gets this code.
             429 if code == "too-many-logins" => Self::Final(RemoteError::Rejected { status, code, detail }),
             408 | 429 | 503 => Self::Refused(detail),
@@ -263,8 +267,8 @@ impl Remote {
     }
 
     /// `None` if there is only one address, so that hints would be of no use.
-    pub(crate) fn placement_header(&self) -> Option<HeaderValue> {
-        (self.urls.len() > 1).then(|| self.placement().header())
+    fn placement_header(&self, position: usize, is_first_attempt: bool) -> Option<HeaderValue> {
+        (self.urls.len() > 1).then(|| self.placement().header(position, is_first_attempt))
     }
 
     fn placement(&self) -> MutexGuard<'_, Placement> {
@@ -283,12 +287,12 @@ impl Remote {
     }
 
     /// Makes attempts at one node after the other, beginning with the leader of the key if that is known. Each gets the
-    /// node's URL, and the deadline for that node.
+    /// node's URL, the header that asks it for a hint, and its deadline.
     pub(crate) async fn repeat<T, F: Future<Output = Result<(T, Option<Hint>), Miss>>>(
         &self,
         key: Option<KeyHash>,
         within: Duration,
-        attempt: impl Fn(Url, Duration) -> F,
+        attempt: impl Fn(Url, Option<HeaderValue>, Duration) -> F,
     ) -> Result<T, Failure> {
         if within.is_zero() || within > WITHIN_MAX {
             let error =
@@ -328,8 +332,8 @@ impl Remote {
                         }
                         Err(miss) => miss,
                     };
-                    if matches!(miss, Miss::Foreign(_)) {
-                        self.placement().note_foreign(position, now());
+                    if let Miss::Foreign { cluster, .. } = &miss {
+                        self.placement().note_foreign(position, cluster, now());
                     }
                     misses.add(&self.urls[position], miss);
 
@@ -341,7 +345,8 @@ impl Remote {
                 () = sleep_until(next_at), if may_begin && has_room => {
                     let position = (first + begun) % nodes;
                     let left = NODE_WITHIN_MAX.min(deadline.saturating_duration_since(now() + margin));
-                    let answer = timeout(left + margin, attempt(self.urls[position].clone(), left));
+                    let header = self.placement_header(position, begun == 0);
+                    let answer = timeout(left + margin, attempt(self.urls[position].clone(), header, left));
                     let silent = move |_| Err(Miss::Unknown(format!("no answer within {:.1?}", left + margin)));
 
                     if !running.is_empty() {
@@ -392,7 +397,7 @@ impl Misses {
     fn add(&mut self, node: &Url, miss: Miss) {
         self.may_have_run |= matches!(miss, Miss::Unknown(_));
         match miss {
-            Miss::Refused(why) | Miss::Foreign(why) => self.refusal = Some(format!("{node}: {why}")),
+            Miss::Refused(why) | Miss::Foreign { why, .. } => self.refusal = Some(format!("{node}: {why}")),
             Miss::Unreached(why) | Miss::Unknown(why) => self.last_cause = format!("{node}: {why}"),
             Miss::Lacking(error) if !self.has_final => {
                 self.lacking += 1;

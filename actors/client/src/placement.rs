@@ -40,13 +40,15 @@ struct Address {
     node: Option<(u128, Instant)>,
     /// It is set from a failure, or from a first try, until a node answers there.
     avoided_until: Option<Instant>,
-    /// A node of another cluster has last answered there.
-    is_foreign: bool,
+    /// The id of the cluster that has served calls there.
+    cluster: Option<HeaderValue>,
+    /// The id of another one that has refused a call there since.
+    refused_by: Option<HeaderValue>,
 }
 
 pub(crate) struct Placement {
     addresses: Vec<Address>,
-    /// The id of the cluster that has answered first. Nodes of other clusters refuse calls that name it.
+    /// The id of the cluster that has served the last call.
     cluster: Option<HeaderValue>,
     size: Option<RingSize>,
     /// The size of the ring bounds it.
@@ -63,9 +65,12 @@ impl Placement {
         }
     }
 
-    /// The value of the header that asks for a hint.
-    pub(crate) fn header(&self) -> HeaderValue {
-        self.cluster.clone().unwrap_or(HeaderValue::from_static("?1"))
+    /// The value of the header that asks for a hint. It names the expected cluster, so that nodes of others refuse the
+    /// call. An address that has never served one may be of a second site, which may take a call after a failure.
+    pub(crate) fn header(&self, position: usize, is_first_attempt: bool) -> HeaderValue {
+        let present = self.cluster.as_ref().filter(|_| is_first_attempt);
+        let expected = self.addresses[position].cluster.as_ref().or(present);
+        expected.cloned().unwrap_or(HeaderValue::from_static("?1"))
     }
 
     /// The position of the address to ask first. `None` if any will do.
@@ -92,14 +97,27 @@ impl Placement {
         self.addresses[position].avoided_until = Some(now + AVOIDED_FOR);
     }
 
-    /// Another cluster has answered. If it has most of the addresses, it has replaced the earlier one, as in a restore.
-    pub(crate) fn note_foreign(&mut self, position: usize, now: Instant) {
-        self.addresses[position] = Address { is_foreign: true, ..Address::default() };
+    /// A node has refused a call that was meant for another cluster than its own. If its cluster has taken most of the
+    /// addresses over, it has replaced the earlier one, as after a restore.
+    pub(crate) fn note_foreign(&mut self, position: usize, cluster: &HeaderValue, now: Instant) {
+        self.addresses[position].node = None;
+        self.addresses[position].refused_by = Some(cluster.clone());
         self.avoid(position, now);
 
-        let foreign_count = self.addresses.iter().filter(|address| address.is_foreign).count();
-        if 2 * foreign_count > self.addresses.len() {
-            *self = Self::new(self.addresses.len());
+        let count =
+            self.addresses.iter().filter(|address| address.refused_by.as_ref() == Some(cluster)).count();
+        if 2 * count > self.addresses.len() {
+            self.enter(cluster);
+        }
+        if self.cluster.as_ref() == Some(cluster) {
+            self.addresses[position] = Address { cluster: Some(cluster.clone()), ..Address::default() };
+        }
+    }
+
+    fn enter(&mut self, cluster: &HeaderValue) {
+        if self.cluster.as_ref() != Some(cluster) {
+            self.cluster = Some(cluster.clone());
+            self.leaders.clear();
         }
     }
 
@@ -113,15 +131,14 @@ impl Placement {
     }
 
     pub(crate) fn learn(&mut self, position: usize, key: &KeyHash, hint: &Hint, now: Instant) {
-        if *self.cluster.get_or_insert_with(|| hint.cluster.clone()) != hint.cluster {
-            return self.note_foreign(position, now);
-        }
-
+        self.enter(&hint.cluster);
         if self.size.replace(hint.size) != Some(hint.size) {
             self.leaders.clear();
         }
         self.leaders.insert(hint.size.partition_of(key), hint.leader);
-        self.addresses[position] = Address { node: Some((hint.node, now)), ..Address::default() };
+
+        let cluster = Some(hint.cluster.clone());
+        self.addresses[position] = Address { node: Some((hint.node, now)), cluster, ..Address::default() };
     }
 }
 
@@ -172,16 +189,28 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_is_accepted_only_at_most_addresses() {
+    fn one_cluster_has_to_take_most_addresses_over() {
         let now = now();
-        let mut placement = after_answers(&[(0, "a b")], now);
+        let mut placement = after_answers(&[(0, "a b"), (1, "b b")], now);
+        let [one, other] = ["one", "other"].map(HeaderValue::from_static);
 
-        placement.learn(1, &key(), &Hint::parse(b"12 c c theirs").unwrap(), now);
-        assert_eq!(placement.header(), "ours");
-        assert_eq!(placement.choose(&key(), now), None);
+        placement.note_foreign(0, &one, now);
+        placement.note_foreign(1, &other, now);
+        assert_eq!([0, 1].map(|position| placement.header(position, false)), ["ours", "ours"]);
 
-        placement.note_foreign(0, now);
-        assert_eq!(placement.header(), "?1");
+        placement.note_foreign(1, &one, now);
+        assert_eq!(placement.header(1, false), "one");
+    }
+
+    #[test]
+    fn a_second_site_gets_calls_only_after_a_failure() {
+        let now = now();
+        let mut placement = after_answers(&[(0, "a a")], now);
+        assert_eq!([true, false].map(|is_first| placement.header(1, is_first)), ["ours", "?1"]);
+
+        placement.learn(1, &key(), &Hint::parse(b"12 c c standby").unwrap(), now);
+        assert_eq!(placement.choose(&key(), now), Some(1));
+        assert_eq!([0, 1].map(|position| placement.header(position, true)), ["ours", "standby"]);
     }
 
     #[test]

@@ -6,9 +6,9 @@ use actix_web::http::header::HeaderValue;
 use ringwork_core::ids::ClusterId;
 use ringwork_http::front::Problem;
 
-/// A client asks with this header: with `?1` at first, and later with the id of its cluster. A successful answer then
-/// has it too, with four words: the size of the ring, and the ids of the node that has answered, of the key's leader,
-/// and of the cluster.
+/// A client asks with this header, whose value is `?1` or the id of the cluster that it expects. A successful answer
+/// then has it too, with four words: the size of the ring, and the ids of the node that has answered, of the key's
+/// leader, and of the cluster.
 pub const PLACEMENT_HEADER: &str = "ringwork-placement";
 
 /// `None` while the leader is not known.
@@ -29,7 +29,6 @@ pub(super) fn check_cluster(caller: &Caller, header: &HeaderValue) -> Result<(),
     if header == "?1" || *header == cluster_of(caller).to_string() {
         return Ok(());
     }
-    let detail =
-        "this node is not of the cluster that the client has called so far; check the client's addresses";
-    Err(Problem::conflict("other-cluster", detail))
+    let detail = "this node is not of the cluster that the client expects here; check the client's addresses";
+    Err(Problem::conflict("other-cluster", detail).with("cluster", cluster_of(caller).to_string()))
 }
