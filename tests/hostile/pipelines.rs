@@ -68,6 +68,31 @@ fn large_answers_over_http_wait_for_their_turn() {
 }
 
 #[test]
+fn a_repeated_read_does_not_see_a_later_write() {
+    run(async {
+        for headers in [&[][..], &[("Origin", "https://shop.example")]] {
+            let server = server_with_objects(settings()).await;
+            let mut client = Connection::open(server.address).await;
+            let text = [("Content-Type", "text/plain")];
+
+            for (key, bytes) in groups() {
+                let target = format!("/buckets/b/keys/{key}");
+                let gets = request("GET", &target, headers, b"").repeat(GROUP - 1);
+                client.write(&[gets, request("PUT", &target, &text, b"y")].concat()).await;
+
+                for _ in 1..GROUP {
+                    assert_eq!(client.answer().await.unwrap().body.len(), bytes);
+                    if bytes == LARGE_BYTES {
+                        assert_little_is_held(&server).await;
+                    }
+                }
+                assert_eq!(client.answer().await.unwrap().status, 204);
+            }
+        }
+    });
+}
+
+#[test]
 fn large_answers_over_protobuf_wait_for_their_turn() {
     run(async {
         let mut settings = settings();

@@ -47,8 +47,8 @@ pub struct Backlog(Rc<Cell<usize>>);
 
 impl Backlog {
     /// Counts an answer. Returns false if the caller has to drop it, and to repeat the request later.
-    pub fn keeps(&self, answer_bytes: usize, is_repeatable: bool) -> bool {
-        let keeps = !is_repeatable || self.0.get() <= BACKLOG_BYTES_MAX;
+    pub fn keeps(&self, answer_bytes: usize, is_read: bool) -> bool {
+        let keeps = !is_read || self.0.get() <= BACKLOG_BYTES_MAX;
         if keeps {
             self.0.set(self.0.get() + answer_bytes);
         }
@@ -56,18 +56,13 @@ impl Backlog {
     }
 }
 
-/// For each request of a group, whether it may be repeated later. A read may not if it would then see a write that the
-/// client has sent after it. The function gives the key of a request, and whether it only reads.
-pub fn repeatable<'a, R, K: PartialEq>(
-    requests: &'a [R],
-    describe: impl Fn(&'a R) -> (K, bool),
-) -> Vec<bool> {
-    let is_repeatable = |(position, request)| {
-        let (key, is_read) = describe(request);
-        let mut later = requests[position..].iter().map(&describe);
-        is_read && later.all(|(later_key, is_later_read)| is_later_read || later_key != key)
-    };
-    requests.iter().enumerate().map(is_repeatable).collect()
+/// Whether a request has to wait for the next group. A write does if the group reads its key, because that read may be
+/// repeated later, and must not see the write. Each request is given as its key, and whether it only reads.
+pub fn ends_group<K: PartialEq>(
+    mut group: impl Iterator<Item = (K, bool)>,
+    (key, is_read): (K, bool),
+) -> bool {
+    !is_read && group.any(|(earlier_key, is_earlier_read)| is_earlier_read && earlier_key == key)
 }
 
 #[cfg(test)]
@@ -75,8 +70,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_before_a_write_of_its_key_is_not_repeatable() {
-        let requests = [('a', true), ('b', true), ('a', false), ('a', true)];
-        assert_eq!(repeatable(&requests, |request| *request), [false, true, false, true]);
+    fn only_a_write_of_a_key_that_is_read_ends_a_group() {
+        let ends = |next| ends_group([('a', true), ('b', false)].into_iter(), next);
+        assert_eq!(
+            [('a', false), ('a', true), ('b', false), ('c', false)].map(ends),
+            [true, false, false, false]
+        );
     }
 }

@@ -4,10 +4,11 @@
 use super::request::{self, Request};
 use super::{BUFFER_BYTES, Connection, Failure, Frame, HEAD_BYTES, datatypes, objects};
 use crate::service::Riak;
+use bytes::Bytes;
 use ringwork_cluster::request::in_key_order;
 use ringwork_http::front::access::Caller;
 use ringwork_http::front::budget::Reserved;
-use ringwork_http::front::overlap::{Backlog, repeatable};
+use ringwork_http::front::overlap::{Backlog, ends_group};
 use ringwork_http::front::session::{Admitted, Outcome};
 use std::io;
 
@@ -34,6 +35,13 @@ async fn answer_others(riak: &Riak, caller: &Caller, request: Request) -> Result
     }
 }
 
+type Received = Result<(Request, Reserved), Failure>;
+
+/// The key of a request, and whether it only reads.
+fn access_of(received: &Received) -> (Option<&Bytes>, bool) {
+    received.as_ref().map_or((None, false), |(request, _)| (request.key(), request.verb() == "GET"))
+}
+
 impl Connection<'_> {
     /// Whether the input begins with a whole request for one key.
     pub(super) fn has_keyed_request(&self) -> bool {
@@ -50,19 +58,25 @@ impl Connection<'_> {
             received.push(self.receive().await?);
         }
 
-        let backlog = Backlog::default();
-        let repeatable = repeatable(&received, |received| match received {
-            Ok((request, _)) => (request.key(), request.verb() == "GET"),
-            Err(_) => (None, false),
-        });
+        let mut group = Vec::with_capacity(received.len());
+        for next in received {
+            if ends_group(group.iter().map(access_of), access_of(&next)) {
+                self.run_group(std::mem::take(&mut group)).await?;
+            }
+            group.push(next);
+        }
+        self.run_group(group).await
+    }
 
+    async fn run_group(&mut self, received: Vec<Received>) -> io::Result<()> {
+        let backlog = Backlog::default();
         let (begun, mut calls) = (self.riak.app.core.clock.moment(), Vec::with_capacity(received.len()));
         for (position, received) in received.into_iter().enumerate() {
             // A key that the node generates is a new one.
             let request = received.as_ref().ok().map(|(request, _)| request);
             let (key, verb) =
                 (request.and_then(Request::key).cloned().ok_or(position), request.map(Request::verb));
-            let copy = request.filter(|_| repeatable[position]).and_then(Request::copy_of_read);
+            let copy = request.and_then(Request::copy_of_read);
             let (riak, backlog, admitted) = (self.riak.clone(), backlog.clone(), self.session.admit().await);
             let call = async move {
                 let served = match (received, &admitted) {

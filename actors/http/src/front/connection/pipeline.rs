@@ -9,7 +9,7 @@ use super::Exchange;
 use super::head::{self, Simple};
 use crate::front::AppState;
 use crate::front::length::sized_bytes;
-use crate::front::overlap::{Backlog, repeatable};
+use crate::front::overlap::{Backlog, ends_group};
 use crate::front::plain::PlainRoutes;
 use actix_http::h1::{Codec, Message};
 use actix_http::{
@@ -86,6 +86,11 @@ impl Pipelines {
             && earlier.len() + 1 < exchange.overlap.get().requests_max(&self.state.door)
             && let Simple::Whole(key, request, length) = self.read(&bytes[place.end..])
         {
+            let group = earlier.iter().chain([&last]).map(|(key, request)| (key, is_bare_read(request)));
+            if ends_group(group, (&key, is_bare_read(&request))) {
+                break;
+            }
+
             earlier.push(std::mem::replace(&mut last, (key, request)));
             place = place.end..place.end + length;
         }
@@ -126,12 +131,12 @@ where
 
     // In place of an answer that the backlog has not kept, a call returns the head of its request.
     let backlog = Backlog::default();
-    let repeatable = repeatable(&requests, |(key, request)| (key, is_bare_read(request)));
-    let calls = requests.into_iter().zip(repeatable).map(|((key, request), is_repeatable)| {
-        let (head, backlog) = (is_repeatable.then(|| Box::new(request.head().clone())), backlog.clone());
+    let calls = requests.into_iter().map(|(key, request)| {
+        let head = is_bare_read(&request).then(|| Box::new(request.head().clone()));
+        let backlog = backlog.clone();
         let keep = move |result: Result<_, _>| {
             let response: Response<BoxBody> = result.unwrap_or_else(|error| error);
-            let is_kept = backlog.keeps(sized_bytes(response.body()), is_repeatable);
+            let is_kept = backlog.keeps(sized_bytes(response.body()), head.is_some());
             head.filter(|_| !is_kept).map_or(Ok(response), Err)
         };
         (key, call(request).map(keep))

@@ -6,7 +6,7 @@ use crate::front::admission::{PlainAdmission, Sending};
 use crate::front::connection::head::{self, NotPlain, Simple};
 use crate::front::connection::pipeline::{Key, OUTPUT_BYTES_MAX, Pipelines};
 use crate::front::connection::{Connection, Exchange, HELD_BYTES_MAX};
-use crate::front::overlap::{Backlog, repeatable};
+use crate::front::overlap::{Backlog, ends_group};
 use crate::front::plain::{Answer, PlainRequest, PlainRoutes};
 use crate::front::problem::Problem;
 use actix_http::h1::Codec;
@@ -50,6 +50,10 @@ impl<'a> PlainGroup<'a> {
                 Err(_) => break,
             };
             let Some(key) = pipelines.key_of(request.path) else { break };
+            let earlier = group.requests.iter().map(|(key, request)| (key, request.method == Method::GET));
+            if ends_group(earlier, (&key, request.method == Method::GET)) {
+                break;
+            }
 
             group.requests.push((key, request));
             group.length_bytes += length_bytes;
@@ -162,8 +166,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         let Some(mut group) = PlainGroup::read(pipelines, bytes, &mut spaces) else { return Ok(None) };
 
         let backlog = &Backlog::default();
-        let repeatable = repeatable(&group.requests, |(key, request)| (key, request.method == Method::GET));
-        let calls = group.requests.iter_mut().zip(repeatable).map(|((key, request), is_repeatable)| {
+        let calls = group.requests.iter_mut().map(|(key, request)| {
             let admission = PlainAdmission::of(&pipelines.state, &exchange, peer, request)?;
             let request = &*request;
             let work = routes.answer(request)?;
@@ -172,7 +175,11 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 let sending = admission.end(routes, request, &mut answer);
                 (
                     sending,
-                    if backlog.keeps(answer.body_bytes(), is_repeatable) { Ok(answer) } else { Err(request) },
+                    if backlog.keeps(answer.body_bytes(), request.method == Method::GET) {
+                        Ok(answer)
+                    } else {
+                        Err(request)
+                    },
                 )
             }))
         });
