@@ -1,5 +1,6 @@
 //! The client for other processes, against a real node. tests/drills/box_office.py runs it through kills.
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use ringwork::entities::*;
 use ringwork::server::{Served, serve};
@@ -216,6 +217,32 @@ async fn no_call_runs_in_another_cluster_that_has_taken_an_address_over() {
     assert!(deposited.is_err(), "{deposited:?}");
     assert_eq!(purses_at(&[theirs.address()]).at("ann").deposit(0).await, Ok(0));
     theirs.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn calls_move_to_another_listed_cluster_only_when_their_own_is_lost() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let east = serve_in(directories[0].path(), Modules::default().entity::<Purse>()).await;
+    let west = serve_in(directories[1].path(), Modules::default().entity::<Purse>()).await;
+    assert_eq!(purses_at(&[east.address()]).at("site").deposit(1).await, Ok(1));
+
+    // A client begins at any address.
+    let purses = loop {
+        let purses = purses_at(&[east.address(), west.address(), west.address()]);
+        if purses.at("site").deposit(0).await == Ok(1) {
+            break purses;
+        }
+    };
+
+    // After a dropped call, the next one begins at the second address, and meets two foreign ones in a row.
+    let dropped_before_its_answer = purses.at("site").deposit(0).now_or_never();
+    assert!(dropped_before_its_answer.is_none());
+    assert_eq!(purses.at("ann").deposit(5).await, Ok(5));
+    assert_eq!(purses.at("site").deposit(0).await, Ok(1));
+
+    east.stop().await.unwrap();
+    assert_eq!(purses.at("ann").deposit(0).await, Ok(0));
+    west.stop().await.unwrap();
 }
 
 /// What a proxy has seen, and whether it still passes anything on.

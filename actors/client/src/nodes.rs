@@ -25,6 +25,8 @@ pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(12 * 3600);
 /// A node may hang, or the method may be slow. So after this time the next node is asked as well, and the earlier
 /// attempt goes on. The time doubles with each such hedged attempt.
 const HEDGE_AFTER: Duration = Duration::from_secs(3);
+/// A call that is dropped sooner does not show that its node hangs.
+const DROPPED_AS_FAILED_AFTER: Duration = Duration::from_millis(500);
 /// Behind the one address of a load balancer, a further attempt can reach another node.
 const CONCURRENT_ATTEMPTS_MIN: usize = 3;
 /// The longest deadline that a node takes.
@@ -205,6 +207,16 @@ impl Miss {
             _ => Self::Final(RemoteError::Rejected { status, code, detail }),
         }
     }
+
+    /// Whether the fault is the call's, so that it is no reason to turn to another cluster.
+    fn shows_a_serving_node(&self) -> bool {
+        match self {
+            // A proxy's answer has no code.
+            Self::Lacking(RemoteError::Rejected { code, .. }) => !code.is_empty(),
+            Self::Lacking(_) | Self::Final(_) => true,
+            Self::Refused(_) | Self::Foreign { .. } | Self::Unreached(_) | Self::Unknown(_) => false,
+        }
+    }
 }
 
 pub(crate) async fn body_of(mut response: Response) -> Result<Vec<u8>, Miss> {
@@ -267,8 +279,8 @@ impl Remote {
     }
 
     /// `None` if there is only one address, so that hints would be of no use.
-    fn placement_header(&self, position: usize, is_first_attempt: bool) -> Option<HeaderValue> {
-        (self.urls.len() > 1).then(|| self.placement().header(position, is_first_attempt))
+    fn placement_header(&self, position: usize) -> Option<HeaderValue> {
+        (self.urls.len() > 1).then(|| self.placement().header(position))
     }
 
     fn placement(&self) -> MutexGuard<'_, Placement> {
@@ -283,6 +295,16 @@ impl Remote {
         match learned {
             Some((key, hint)) => self.placement().learn(position, &key, &hint, now()),
             None => self.placement().note_reply_without_hint(position),
+        }
+    }
+
+    fn note_miss(&self, position: usize, miss: &Miss) {
+        let mut placement = self.placement();
+        if let Miss::Foreign { cluster, .. } = miss {
+            placement.note_foreign(position, cluster, now());
+        }
+        if !miss.shows_a_serving_node() {
+            placement.note_failure(position);
         }
     }
 
@@ -305,7 +327,7 @@ impl Remote {
         let nodes = self.urls.len();
         let leader = key.and_then(|key| self.placement().choose(&key, now()));
         let first = leader.unwrap_or_else(|| self.preferred.load(Relaxed));
-        let mut unanswered = Unanswered { remote: self, position: Some(first) };
+        let mut unanswered = Unanswered { remote: self, position: Some(first), begun: now() };
         let mut hedge_after = HEDGE_AFTER.min(within / 4);
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
 
@@ -332,9 +354,7 @@ impl Remote {
                         }
                         Err(miss) => miss,
                     };
-                    if let Miss::Foreign { cluster, .. } = &miss {
-                        self.placement().note_foreign(position, cluster, now());
-                    }
+                    self.note_miss(position, &miss);
                     misses.add(&self.urls[position], miss);
 
                     next_at = now();
@@ -345,7 +365,7 @@ impl Remote {
                 () = sleep_until(next_at), if may_begin && has_room => {
                     let position = (first + begun) % nodes;
                     let left = NODE_WITHIN_MAX.min(deadline.saturating_duration_since(now() + margin));
-                    let header = self.placement_header(position, begun == 0);
+                    let header = self.placement_header(position);
                     let answer = timeout(left + margin, attempt(self.urls[position].clone(), header, left));
                     let silent = move |_| Err(Miss::Unknown(format!("no answer within {:.1?}", left + margin)));
 
@@ -367,12 +387,16 @@ impl Remote {
 struct Unanswered<'a> {
     remote: &'a Remote,
     position: Option<usize>,
+    begun: Instant,
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(position) = self.position {
             self.remote.placement().avoid(position, now());
+            if now() >= self.begun + DROPPED_AS_FAILED_AFTER {
+                self.remote.placement().note_failure(position);
+            }
 
             let next = (position + 1) % self.remote.urls.len();
             let _ = self.remote.preferred.compare_exchange(position, next, Relaxed, Relaxed);

@@ -1,5 +1,6 @@
 //! Which of the client's addresses has the leader of a key. It is learned from answers, and is only a hint: any node
-//! passes a call on. This module chooses the address for the first attempt, and sends nothing.
+//! passes a call on. This module chooses the address for the first attempt, and the cluster that an attempt expects.
+//! It sends nothing.
 
 use reqwest::header::HeaderValue;
 use ringwork_core::ids::Partition;
@@ -40,15 +41,17 @@ struct Address {
     node: Option<(u128, Instant)>,
     /// It is set from a failure, or from a first try, until a node answers there.
     avoided_until: Option<Instant>,
-    /// The id of the cluster that has served calls there.
-    cluster: Option<HeaderValue>,
-    /// The id of another one that has refused a call there since.
+    /// Whether the present cluster has served calls there.
+    has_served: bool,
+    /// The id of another cluster that has refused a call there since.
     refused_by: Option<HeaderValue>,
+    /// Whether an attempt has failed there since the last reply from any address.
+    has_failed: bool,
 }
 
 pub(crate) struct Placement {
     addresses: Vec<Address>,
-    /// The id of the cluster that has served the last call.
+    /// The id of the present cluster, which is the one that has served the last call.
     cluster: Option<HeaderValue>,
     size: Option<RingSize>,
     /// The size of the ring bounds it.
@@ -65,12 +68,21 @@ impl Placement {
         }
     }
 
-    /// The value of the header that asks for a hint. It names the expected cluster, so that nodes of others refuse the
-    /// call. An address that has never served one may be of a second site, which may take a call after a failure.
-    pub(crate) fn header(&self, position: usize, is_first_attempt: bool) -> HeaderValue {
-        let present = self.cluster.as_ref().filter(|_| is_first_attempt);
-        let expected = self.addresses[position].cluster.as_ref().or(present);
-        expected.cloned().unwrap_or(HeaderValue::from_static("?1"))
+    /// The value of the header that asks for a hint. It names the present cluster, so that nodes of others refuse the
+    /// call. Only when that one has failed at every address may a successor take it.
+    pub(crate) fn header(&self, position: usize) -> HeaderValue {
+        let is_lost = self.addresses.iter().all(|address| address.has_failed);
+        let expected = self.cluster.clone().filter(|_| !(is_lost && self.may_have_successor(position)));
+        expected.unwrap_or(HeaderValue::from_static("?1"))
+    }
+
+    /// An address that the present cluster has never served may be of a second site. At one of its own, a stranger is
+    /// more likely, unless the same cluster has taken most of them over, as after a restore.
+    fn may_have_successor(&self, position: usize) -> bool {
+        let Address { has_served, refused_by, .. } = &self.addresses[position];
+        let own = || self.addresses.iter().filter(|it| it.has_served || it.refused_by.is_none());
+        let taken_over = own().filter(|it| refused_by.is_some() && it.refused_by == *refused_by);
+        !has_served || 2 * taken_over.count() > own().count()
     }
 
     /// The position of the address to ask first. `None` if any will do.
@@ -97,33 +109,31 @@ impl Placement {
         self.addresses[position].avoided_until = Some(now + AVOIDED_FOR);
     }
 
-    /// A node has refused a call that was meant for another cluster than its own. If its cluster has taken most of the
-    /// addresses over, it has replaced the earlier one, as after a restore.
+    pub(crate) fn note_failure(&mut self, position: usize) {
+        self.addresses[position].has_failed = true;
+    }
+
+    /// A node has refused a call that was meant for another cluster than its own.
     pub(crate) fn note_foreign(&mut self, position: usize, cluster: &HeaderValue, now: Instant) {
+        // Another call has entered that cluster while this attempt was under way.
+        if self.cluster.as_ref() == Some(cluster) {
+            return;
+        }
+
         self.addresses[position].node = None;
         self.addresses[position].refused_by = Some(cluster.clone());
         self.avoid(position, now);
-
-        let count =
-            self.addresses.iter().filter(|address| address.refused_by.as_ref() == Some(cluster)).count();
-        if 2 * count > self.addresses.len() {
-            self.enter(cluster);
-        }
-        if self.cluster.as_ref() == Some(cluster) {
-            self.addresses[position] = Address { cluster: Some(cluster.clone()), ..Address::default() };
-        }
     }
 
-    fn enter(&mut self, cluster: &HeaderValue) {
-        if self.cluster.as_ref() != Some(cluster) {
-            self.cluster = Some(cluster.clone());
-            self.leaders.clear();
-        }
+    fn forget_failures(&mut self) {
+        self.addresses.iter_mut().for_each(|address| address.has_failed = false);
     }
 
     /// A call that its method declines has no hint, but shows that the address works. One that has never given a hint
     /// may have an earlier release, so asking it more often would teach nothing.
     pub(crate) fn note_reply_without_hint(&mut self, position: usize) {
+        self.forget_failures();
+
         let address = &mut self.addresses[position];
         if address.node.is_some() {
             address.avoided_until = None;
@@ -131,14 +141,22 @@ impl Placement {
     }
 
     pub(crate) fn learn(&mut self, position: usize, key: &KeyHash, hint: &Hint, now: Instant) {
-        self.enter(&hint.cluster);
+        if self.cluster.as_ref() != Some(&hint.cluster) {
+            self.cluster = Some(hint.cluster.clone());
+            self.leaders.clear();
+            for address in &mut self.addresses {
+                *address = Address { avoided_until: address.avoided_until, ..Address::default() };
+            }
+        }
+        self.forget_failures();
+
         if self.size.replace(hint.size) != Some(hint.size) {
             self.leaders.clear();
         }
         self.leaders.insert(hint.size.partition_of(key), hint.leader);
 
-        let cluster = Some(hint.cluster.clone());
-        self.addresses[position] = Address { node: Some((hint.node, now)), cluster, ..Address::default() };
+        self.addresses[position] =
+            Address { node: Some((hint.node, now)), has_served: true, ..Address::default() };
     }
 }
 
@@ -188,29 +206,63 @@ mod tests {
         assert_eq!(two_calls(&mut placement, now + KNOWN_FOR), [None, None]);
     }
 
-    #[test]
-    fn one_cluster_has_to_take_most_addresses_over() {
-        let now = now();
-        let mut placement = after_answers(&[(0, "a b"), (1, "b b")], now);
-        let [one, other] = ["one", "other"].map(HeaderValue::from_static);
+    fn serve(placement: &mut Placement, position: usize, cluster: &str) {
+        placement.learn(
+            position,
+            &key(),
+            &Hint::parse(format!("12 c c {cluster}").as_bytes()).unwrap(),
+            now(),
+        );
+    }
 
-        placement.note_foreign(0, &one, now);
-        placement.note_foreign(1, &other, now);
-        assert_eq!([0, 1].map(|position| placement.header(position, false)), ["ours", "ours"]);
-
-        placement.note_foreign(1, &one, now);
-        assert_eq!(placement.header(1, false), "one");
+    /// Each address fails once, in the name of a foreign cluster or of none. Returns what attempts expect then.
+    fn after_a_round<const N: usize>(
+        placement: &mut Placement,
+        foreign: [&'static str; N],
+    ) -> [HeaderValue; N] {
+        for (position, cluster) in foreign.into_iter().enumerate() {
+            placement.note_failure(position);
+            if !cluster.is_empty() {
+                placement.note_foreign(position, &HeaderValue::from_static(cluster), now());
+            }
+        }
+        std::array::from_fn(|position| placement.header(position))
     }
 
     #[test]
-    fn a_second_site_gets_calls_only_after_a_failure() {
-        let now = now();
-        let mut placement = after_answers(&[(0, "a a")], now);
-        assert_eq!([true, false].map(|is_first| placement.header(1, is_first)), ["ours", "?1"]);
+    fn one_cluster_has_to_take_most_addresses_over() {
+        let mut placement = after_answers(&[(0, "a b"), (1, "b b")], now());
+        assert_eq!(after_a_round(&mut placement, ["one", ""]), ["ours", "ours"]);
+        assert_eq!(after_a_round(&mut placement, ["one", "other"]), ["ours", "ours"]);
+        assert_eq!(after_a_round(&mut placement, ["one", "one"]), ["?1", "?1"]);
+    }
 
-        placement.learn(1, &key(), &Hint::parse(b"12 c c standby").unwrap(), now);
-        assert_eq!(placement.choose(&key(), now), Some(1));
-        assert_eq!([0, 1].map(|position| placement.header(position, true)), ["ours", "standby"]);
+    #[test]
+    fn a_second_site_gets_calls_only_when_all_addresses_have_failed() {
+        let mut placement = Placement::new(3);
+        serve(&mut placement, 0, "east");
+        assert_eq!(after_a_round(&mut placement, ["", "west"]), ["east", "east"]);
+
+        // A reply shows that the cluster is alive, so the earlier failures no longer count.
+        serve(&mut placement, 0, "east");
+        placement.note_failure(2);
+        assert_eq!(placement.header(1), "east");
+
+        assert_eq!(after_a_round(&mut placement, ["", "west", ""]), ["east", "?1", "?1"]);
+        serve(&mut placement, 1, "west");
+        assert_eq!([0, 1, 2].map(|position| placement.header(position)), ["west"; 3]);
+    }
+
+    #[test]
+    fn a_failback_is_followed_also_if_the_failover_was_not_seen() {
+        for (has_seen_failover, round) in [(true, ["new-east", ""]), (false, ["new-east", "west"])] {
+            let mut placement = Placement::new(2);
+            serve(&mut placement, 0, "east");
+            if has_seen_failover {
+                serve(&mut placement, 1, "west");
+            }
+            assert_eq!(after_a_round(&mut placement, round)[0], "?1");
+        }
     }
 
     #[test]
