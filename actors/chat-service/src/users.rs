@@ -77,7 +77,7 @@ fn parse_parameters(request: &HttpRequest, within: Duration) -> Result<ListParam
         })?;
     }
     let limit = query.number("limit", 1, PAGE_USERS_MAX as u64)?.map(|limit| limit as usize);
-    let within = query.number("timeout", 1, TIMEOUT_MS_MAX)?.map_or(within, Duration::from_millis);
+    let within = query.time_left(TIMEOUT_MS_MAX)?.unwrap_or(within);
     Ok(ListParameters { question: UserList { prefix }, after, within, limit })
 }
 

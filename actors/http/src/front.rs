@@ -34,7 +34,8 @@ pub mod problem;
 pub mod request_span;
 pub mod session;
 pub mod spare;
-mod time_limit;
+#[doc(hidden)]
+pub mod time_limit;
 pub mod traffic;
 pub mod typescript;
 mod unread;

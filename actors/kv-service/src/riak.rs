@@ -35,7 +35,7 @@ use actix_web::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use fault::Fault;
-use object::Body;
+use object::{Body, Head};
 use path::{Bucket, Target};
 use query::Parameters;
 use ringwork_core::routing::quorum::Refusal;
@@ -214,12 +214,12 @@ async fn answer(riak: web::Data<Riak>, request: HttpRequest, payload: Payload) -
     match answered.map(|response| with_content_type(response, &request)) {
         Ok(response) if riak.app.security.is_required() => sandboxed(response),
         Ok(response) => response,
-        Err(fault) => failure(&riak, fault, request.method(), request.query_string(), begun),
+        Err(fault) => failure(&riak, fault, request.method(), (&request).into(), begun),
     }
 }
 
-fn failure(riak: &Riak, fault: Fault, method: &Method, query: &str, begun: Moment) -> HttpResponse {
-    let within = Parameters::of(query)
+fn failure(riak: &Riak, fault: Fault, method: &Method, head: Head<'_>, begun: Moment) -> HttpResponse {
+    let within = Parameters::of(head)
         .and_then(|parameters| parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX))
         .unwrap_or(WITHIN_DEFAULT);
     let is_late = riak.app.core.clock.moment() >= begun + within;

@@ -37,6 +37,7 @@ use parameters::Parameters;
 use render::{Format, PairsAs};
 use request::SolrRequest;
 use ringwork_core::internal::advice::PROGRAM;
+use ringwork_http::front::time_limit::Waited;
 use ringwork_http::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::request::SearchFailure;
@@ -179,7 +180,8 @@ async fn try_answer(
     table::check(Routes::Reads, parameters)?;
     Format::of(parameters)?;
 
-    let mut body = read(&SolrRequest::new(node, name, parameters)?, action).await?;
+    let mut body =
+        read(&SolrRequest::new(node, name, parameters)?.after(Waited::of(request)), action).await?;
     body.extend(echoed.map(|all| (HEADER.to_owned(), Output::Map(entries([("params", all)])))));
     Ok(body)
 }

@@ -286,8 +286,8 @@ fn query(
 
     // The arguments are elsewhere then, so `timeout` is the deadline.
     let names = if query.get(AS_JSON).is_some() { &[] } else { names };
-    let ms = if names.contains(&TIMEOUT) { None } else { query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)? };
-    Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
+    let left = if names.contains(&TIMEOUT) { None } else { query.time_left(TIMEOUT_MS_MAX)? };
+    Ok((query, left.unwrap_or(state.request_timeout.min(WITHIN_MAX))))
 }
 
 fn example_body(names: &[&str]) -> String {

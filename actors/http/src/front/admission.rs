@@ -170,7 +170,7 @@ pub async fn admit(
         false => Ok(()),
     };
     if time_limit::in_query(request.query_string()).is_some() {
-        time_limit::shorten(&mut request, state.core.clock.moment().saturating_sub(begun));
+        time_limit::Waited::record(request.request(), state.core.clock.moment().saturating_sub(begun));
     }
 
     let refusal = unreadable.or_else(|| match () {

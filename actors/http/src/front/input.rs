@@ -3,6 +3,7 @@
 
 use super::plain::Headers;
 use super::problem::{Problem, quoted};
+use super::time_limit::Waited;
 use crate::percent;
 use actix_web::HttpRequest;
 use actix_web::error::PayloadError;
@@ -66,7 +67,10 @@ pub fn pairs(raw: &str) -> Result<Vec<(String, String)>, String> {
 }
 
 /// A query string that contains only known parameters.
-pub struct Query(Vec<(&'static str, String)>);
+pub struct Query {
+    pairs: Vec<(&'static str, String)>,
+    waited: Waited,
+}
 
 impl Query {
     /// Parses the request's query. Parameters other than `own` and the quorum's are refused, and so are
@@ -93,13 +97,13 @@ impl Query {
     /// All values of a parameter.
     #[doc(hidden)]
     pub fn all(&self, name: &str) -> Vec<&str> {
-        self.0.iter().filter(|(known, _)| *known == name).map(|(_, value)| value.as_str()).collect()
+        self.pairs.iter().filter(|(known, _)| *known == name).map(|(_, value)| value.as_str()).collect()
     }
 
     /// Whether the value of any parameter is such a one.
     #[doc(hidden)]
     pub fn has_value(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().any(|(_, value)| is_wanted(value))
+        self.pairs.iter().any(|(_, value)| is_wanted(value))
     }
 
     fn parse_known(
@@ -109,7 +113,9 @@ impl Query {
     ) -> Result<Self, Problem> {
         let all = || known.iter().copied().flatten();
         let mut found: Vec<(&'static str, String)> = Vec::new();
-        let Some(raw) = request.uri().query() else { return Ok(Self(found)) };
+        let Some(raw) = request.uri().query() else {
+            return Ok(Self { pairs: found, waited: Waited::default() });
+        };
 
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -139,12 +145,12 @@ impl Query {
             found.push((known, value));
         }
 
-        Ok(Self(found))
+        Ok(Self { pairs: found, waited: Waited::of(request) })
     }
 
     /// The value of a parameter, if present.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str())
+        self.pairs.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str())
     }
 
     /// A number from `low` to `high`.
@@ -155,6 +161,12 @@ impl Query {
             Some(number) if (low..=high).contains(&number) => Ok(Some(number)),
             _ => Err(Self::bad_value(name, text, &format!("a whole number from {low} to {high}"))),
         }
+    }
+
+    /// What remains of the parameter `timeout`, for a route that takes it as its deadline.
+    #[doc(hidden)]
+    pub fn time_left(&self, ms_max: u64) -> Result<Option<Duration>, Problem> {
+        Ok(self.number("timeout", 1, ms_max)?.map(|ms| self.waited.left_of(Duration::from_millis(ms))))
     }
 
     fn bad_value(name: &str, text: &str, expected: &str) -> Problem {
@@ -173,7 +185,7 @@ impl Query {
 
     /// The quorum parameters and the time limit.
     pub fn quorum(&self, timeout: Duration) -> Result<(QuorumOptions, Duration), Problem> {
-        if self.0.is_empty() {
+        if self.pairs.is_empty() {
             return Ok((QuorumOptions::default(), timeout));
         }
         let small = |name| self.number(name, 0, 1000).map(|n| n.map(|n| n as usize));
@@ -193,8 +205,7 @@ impl Query {
             node_confirms: small("node_confirms")?,
             sloppy,
         };
-        let timeout = self.number("timeout", 1, TIMEOUT_MS_MAX)?.map_or(timeout, Duration::from_millis);
-        Ok((options, timeout))
+        Ok((options, self.time_left(TIMEOUT_MS_MAX)?.unwrap_or(timeout)))
     }
 }
 

@@ -1,48 +1,58 @@
-//! The parameter `timeout`, as far as admission concerns it. Handlers count it from their own start, so the time that
-//! a request has waited before that is taken off.
+//! The parameter `timeout`, as far as admission concerns it. Handlers count it from their own start, so they take off
+//! the time that the request has waited before. Only a handler knows whether the parameter is a deadline at all.
 
-use actix_web::dev::ServiceRequest;
+use actix_web::{HttpMessage, HttpRequest};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-fn in_pair(pair: &str) -> Option<Duration> {
-    let ms: NonZeroU64 = pair.strip_prefix("timeout=")?.parse().ok()?;
-    Some(Duration::from_millis(ms.get()))
-}
+const LEFT_MIN: Duration = Duration::from_millis(1);
 
 /// `None` also for a value that the handler will refuse, and for 0, which means no limit on some routes.
 pub(super) fn in_query(query: &str) -> Option<Duration> {
-    query.split('&').find_map(in_pair)
+    let ms: NonZeroU64 = query.split('&').find_map(|pair| pair.strip_prefix("timeout=")?.parse().ok())?;
+    Some(Duration::from_millis(ms.get()))
 }
 
-fn shortened(query: &str, waited: Duration) -> String {
-    let shorten = |pair: &str| match in_pair(pair) {
-        Some(limit) => format!("timeout={}", limit.saturating_sub(waited).as_millis().max(1)),
-        None => pair.to_owned(),
-    };
-    Vec::from_iter(query.split('&').map(shorten)).join("&")
-}
+/// How long a request with a `timeout` has waited for its admission.
+#[derive(Clone, Copy, Default)]
+pub struct Waited(Duration);
 
-pub(super) fn shorten(request: &mut ServiceRequest, waited: Duration) {
-    if waited < Duration::from_millis(1) {
-        return;
+impl Waited {
+    pub(super) fn record(request: &HttpRequest, waited: Duration) {
+        if waited >= LEFT_MIN {
+            request.extensions_mut().insert(Self(waited));
+        }
     }
 
-    let query = shortened(request.query_string(), waited);
-    if let Ok(uri) = format!("{}?{query}", request.uri().path()).parse() {
-        request.head_mut().uri = uri;
+    /// It is zero for a request that was admitted at once.
+    pub fn of(request: &HttpRequest) -> Self {
+        request.extensions().get().copied().unwrap_or_default()
+    }
+
+    /// What remains of the `timeout`.
+    pub fn left_of(self, timeout: Duration) -> Duration {
+        timeout.saturating_sub(self.0).max(LEFT_MIN)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::front::input::Query;
+    use actix_web::test::TestRequest;
 
     #[test]
-    fn only_a_valid_timeout_is_shortened() {
-        let shortened = |query| shortened(query, Duration::from_millis(200));
-        assert_eq!(shortened("w=2&timeout=827&a=timeout=5"), "w=2&timeout=627&a=timeout=5");
-        assert_eq!(shortened("timeout=50"), "timeout=1");
-        assert_eq!(shortened("timeout=0&timeout=soon"), "timeout=0&timeout=soon");
+    fn a_wait_shortens_the_deadline_but_not_the_parameter() {
+        let after_a_wait = |uri| {
+            let request = TestRequest::with_uri(uri).to_http_request();
+            Waited::record(&request, Duration::from_millis(200));
+            Query::parse(&request, &[]).unwrap()
+        };
+        let left_ms = |uri| after_a_wait(uri).quorum(Duration::MAX).ok().map(|(_, left)| left.as_millis());
+
+        assert_eq!(left_ms("/?w=2&timeout=827"), Some(627));
+        assert_eq!(left_ms("/?timeout=50"), Some(1));
+        assert_eq!(left_ms("/?timeout=600005"), None);
+        assert_eq!(after_a_wait("/?timeout=827").get("timeout"), Some("827"));
     }
 }

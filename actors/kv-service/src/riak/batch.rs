@@ -123,7 +123,7 @@ async fn try_answer(riak: &Riak, request: &HttpRequest, payload: Payload) -> Res
             "a batch has no idempotency key; give each write an \"idempotency_key\"",
         ));
     }
-    let parameters = Parameters::of(request.query_string())?;
+    let parameters = Parameters::of(request)?;
     let given = input::pairs(request.query_string()).map_err(Fault::bad_request)?;
     if let Some((name, _)) = given.iter().find(|(name, _)| !PARAMETERS.split(", ").any(|known| known == name))
     {

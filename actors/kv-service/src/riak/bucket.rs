@@ -71,7 +71,7 @@ pub(super) async fn old(
     request: &HttpRequest,
     bucket: &Bucket,
 ) -> Result<HttpResponse, Fault> {
-    let parameters = Parameters::of(request.query_string())?;
+    let parameters = Parameters::of(request)?;
     let document = match parameters.get("props") {
         Some("false") => None,
         _ => Some(document(riak, bucket)?),

@@ -67,7 +67,7 @@ pub(super) async fn query(
     terms: &[Vec<u8>],
 ) -> Result<HttpResponse, Fault> {
     // A path that ends after the name asks for the empty term.
-    let parameters = Parameters::of(request.query_string())?;
+    let parameters = Parameters::of(request)?;
     let [first, last] = [terms.first(), terms.last()].map(|term| term.map_or(&[][..], Vec::as_slice));
     let query = IndexQuery::range(&bucket.bucket_type, &bucket.name, index, first, last)?;
     let query = parameters.get("term_regex").into_iter().try_fold(query, IndexQuery::matching)?;

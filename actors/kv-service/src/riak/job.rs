@@ -22,7 +22,7 @@ pub(super) async fn run(
     request: &HttpRequest,
     payload: Payload,
 ) -> Result<HttpResponse, Fault> {
-    let is_streamed = Parameters::of(request.query_string())?.is("chunked")?;
+    let is_streamed = Parameters::of(request)?.is("chunked")?;
     let (body, _room) = riak.json(request, payload, JOB_BYTES_MAX).await?;
     let mut job = riak.run_job(Caller::of(&riak.app, request), Job::parse(&body)?, body.len())?;
     if is_streamed {

@@ -53,7 +53,7 @@ pub(super) async fn keys(
     // Reject an inactive type or an invalid name.
     riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
     bucket.object(b"k")?;
-    let parameters = Parameters::of(request.query_string())?;
+    let parameters = Parameters::of(request)?;
     let within = parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?;
     let begin = || {
         let listing = riak.store.keys(&bucket.bucket_type, &bucket.name, within);
@@ -69,7 +69,7 @@ pub(super) async fn buckets(
     bucket_type: &str,
 ) -> Result<HttpResponse, Fault> {
     riak.store.type_props(bucket_type)?;
-    let parameters = Parameters::of(request.query_string())?;
+    let parameters = Parameters::of(request)?;
     let within = parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?;
     let begin = || Ok(Source::Buckets(Box::new(riak.store.buckets(bucket_type, within))));
     listed(riak, request, parameters.get("buckets"), begin, None).await

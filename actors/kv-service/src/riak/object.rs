@@ -16,6 +16,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use ringwork_http::front::budget::COUNTED_BYTES_MIN;
 use ringwork_http::front::input;
 use ringwork_http::front::plain::{Answer, HeaderLines, Headers, ResponseParts};
+use ringwork_http::front::time_limit::Waited;
 use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, Tags};
 
 /// Log filters name the program, not this crate.
@@ -33,11 +34,12 @@ const SIBLINGS: &str = "x-ringwork-siblings";
 pub(super) struct Head<'a> {
     pub(super) headers: Headers<'a>,
     pub(super) query: &'a str,
+    pub(super) waited: Waited,
 }
 
 impl<'a> From<&'a HttpRequest> for Head<'a> {
     fn from(request: &'a HttpRequest) -> Self {
-        Self { headers: request.headers().into(), query: request.query_string() }
+        Self { headers: request.headers().into(), query: request.query_string(), waited: Waited::of(request) }
     }
 }
 
@@ -62,7 +64,7 @@ impl ObjectRequest {
         key: &[u8],
     ) -> Result<Self, Fault> {
         let name = bucket.object(key)?;
-        let parameters = Parameters::of(request.into().query)?;
+        let parameters = Parameters::of(request)?;
         let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
         Ok(Self { name, props, parameters })
     }

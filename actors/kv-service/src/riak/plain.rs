@@ -7,6 +7,7 @@ use super::{Riak, SANDBOX, failure};
 use actix_web::http::Method;
 use futures_util::future::LocalBoxFuture;
 use ringwork_http::front::plain::{Answer, PlainRequest, PlainRoutes};
+use ringwork_http::front::time_limit::Waited;
 use ringwork_platform::time::Moment;
 
 impl PlainRoutes for Riak {
@@ -29,7 +30,7 @@ impl PlainRoutes for Riak {
 
     fn answer<'a>(&'a self, request: &'a PlainRequest<'a>) -> Option<LocalBoxFuture<'a, Answer>> {
         let Ok(Target::Object(bucket, key)) = Target::of(request.path) else { return None };
-        let head = Head { headers: request.headers, query: request.query };
+        let head = head_of(request);
 
         Some(match request.method {
             Method::GET => Box::pin(async move {
@@ -46,6 +47,11 @@ impl PlainRoutes for Riak {
     }
 }
 
+/// A plain request never waits for its admission.
+fn head_of<'a>(request: &PlainRequest<'a>) -> Head<'a> {
+    Head { headers: request.headers, query: request.query, waited: Waited::default() }
+}
+
 impl Riak {
     /// What [`super::answer`] does with the result of a handler.
     fn finish(&self, request: &PlainRequest<'_>, begun: Moment, answered: Result<Answer, Fault>) -> Answer {
@@ -56,7 +62,7 @@ impl Riak {
                 }
                 answer
             }
-            Err(fault) => Answer::Response(failure(self, fault, &request.method, request.query, begun)),
+            Err(fault) => Answer::Response(failure(self, fault, &request.method, head_of(request), begun)),
         }
     }
 }

@@ -2,8 +2,10 @@
 //! Unknown parameters are ignored, as in Riak.
 
 use super::fault::Fault;
+use super::object::Head;
 use super::path;
 use ringwork_core::routing::quorum::Count;
+use ringwork_http::front::time_limit::Waited;
 use ringwork_kv::SyncOnWrite;
 use ringwork_kv::request::Quorums;
 use std::time::Duration;
@@ -14,11 +16,19 @@ const PARAMETERS_MAX: usize = 64;
 const NUMBER_MAX: u64 = 1000;
 
 /// A query string.
-pub(super) struct Parameters(Vec<(String, String)>);
+pub(super) struct Parameters {
+    pairs: Vec<(String, String)>,
+    waited: Waited,
+}
 
 impl Parameters {
-    /// Parses a raw query string. If a name occurs twice, the first value applies.
-    pub(super) fn of(raw: &str) -> Result<Self, Fault> {
+    /// Parses the query of a request. If a name occurs twice, the first value applies.
+    pub(super) fn of<'a>(request: impl Into<Head<'a>>) -> Result<Self, Fault> {
+        let Head { query, waited, .. } = request.into();
+        Self::parse(query, waited)
+    }
+
+    fn parse(raw: &str, waited: Waited) -> Result<Self, Fault> {
         let mut found = Vec::new();
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -29,12 +39,12 @@ impl Parameters {
                 return Err(Fault::bad_request(text));
             }
         }
-        Ok(Self(found))
+        Ok(Self { pairs: found, waited })
     }
 
     /// The value of a parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// A boolean parameter; false if absent.
@@ -97,11 +107,11 @@ impl Parameters {
         })
     }
 
-    /// The requested timeout, capped at `max`.
+    /// What remains of the requested timeout, capped at `max`.
     pub(super) fn timeout(&self, default: Duration, max: Duration) -> Result<Duration, Fault> {
         let Some(text) = self.get("timeout") else { return Ok(default) };
         match text.parse::<u64>() {
-            Ok(ms @ 1..) => Ok(Duration::from_millis(ms).min(max)),
+            Ok(ms @ 1..) => Ok(self.waited.left_of(Duration::from_millis(ms)).min(max)),
             _ => {
                 let shown: String = text.chars().take(40).collect();
                 Err(Fault::bad_request(format!("Bad timeout value {shown:?}")))
@@ -119,7 +129,7 @@ mod tests {
     use super::*;
 
     fn of(raw: &str) -> Parameters {
-        Parameters::of(raw).unwrap()
+        Parameters::parse(raw, Waited::default()).unwrap()
     }
 
     #[test]
@@ -165,7 +175,8 @@ mod tests {
         assert_eq!(of("a=%41+b&a=c").get("a"), Some("A b"));
         assert_eq!(of("vtag").get("vtag"), Some(""));
         assert!(of("returnbody=true").is("returnbody").unwrap() && !of("").is("returnbody").unwrap());
-        assert!(Parameters::of("a=%4").is_err() && Parameters::of("a=%ff").is_err());
-        assert!(Parameters::of(&"a=1&".repeat(PARAMETERS_MAX + 1)).is_err());
+        for wrong in ["a=%4", "a=%ff", &"a=1&".repeat(PARAMETERS_MAX + 1)] {
+            assert!(Parameters::parse(wrong, Waited::default()).is_err());
+        }
     }
 }

@@ -4,6 +4,7 @@ use super::{Parameters, bad, directory_problem, problem};
 use crate::SearchNode;
 use crate::directory::Index;
 use ringwork_http::front::Problem;
+use ringwork_http::front::time_limit::Waited;
 use ringwork_platform::time::Moment;
 use ringwork_search::query::local::{Local, references};
 use ringwork_search::request::{Details, Found, Search};
@@ -76,6 +77,12 @@ impl<'a> SolrRequest<'a> {
             within,
             needs_all,
         })
+    }
+
+    /// Takes the wait for admission off the time limit.
+    pub(super) fn after(self, waited: Waited) -> Self {
+        let within = waited.left_of(self.within);
+        Self { within, ends: self.node.core().clock.moment() + within, ..self }
     }
 
     /// The same request with other parameters.

@@ -121,9 +121,10 @@ async fn repeat_read(
 ) -> Answer {
     let admission = PlainAdmission::of(&pipelines.state, exchange, peer, &mut request);
     let Some((admission, work)) = admission.zip(routes.answer(&request)) else {
-        let why = "the node is busy or stopping, or the login has changed since the request arrived";
-        let refusal = Problem::refused(&Refusal::Unavailable(why.to_owned()));
-        return Answer::Response(refusal.of_a_read().response());
+        let why = "the node is busy, or the login has changed since the request arrived";
+        let is_stopping = pipelines.state.core.is_stopping();
+        let refusal = if is_stopping { Refusal::Stopping } else { Refusal::Unavailable(why.to_owned()) };
+        return Answer::Response(Problem::refused(&refusal).of_a_read().response());
     };
 
     let mut answer = admission.cause().around(work).await;
