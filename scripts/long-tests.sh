@@ -12,6 +12,7 @@ if [ $# -eq 0 ]; then
   PATH="$PATH:${CARGO_TARGET_DIR:-$PWD/target}/tools/s3/bin"
 
   PROPTEST_CASES=256 scripts/test-all.sh
+  RINGWORK_TEST_SCALE=full cargo test-heavy --test entities rollouts::changes_that_pass
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
   for history in links archive readers deletions expiry subscriptions; do scripts/sim.sh --seeds 500 --history "$history"; done

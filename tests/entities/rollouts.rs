@@ -1,4 +1,5 @@
 //! What `entities check` says of the releases in `billing`, and what then happens in a rollout and a rollback.
+//! A quarter of the unsafe changes of a type are checked, and all changes with `RINGWORK_TEST_SCALE=full`.
 
 use crate::billing::changes::{self, COLLECTION_ROWS, VALUE_ROWS};
 use crate::billing::{NEW, OLD, new, old};
@@ -9,6 +10,7 @@ use futures_util::{SinkExt, StreamExt};
 use ringwork_client::{Remote, RemoteKey};
 use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, launches};
+use ringwork_test_support::fill::{is_full_scale, scaled};
 use ringwork_test_support::node::RunningNode;
 use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
@@ -210,8 +212,10 @@ fn changes_that_pass_the_check_fail_nothing_in_a_rollout_or_a_rollback() {
     run(cluster.node(0), "entities retire keys dunnings --all --yes").unwrap();
     run(cluster.node(0), "entities retire keys carts --all --yes").unwrap();
 
-    // Exactly the rows that pass are then rolled out, all at once.
-    for (rows, is_safe) in table.into_iter().chain([(safe_rows.as_str(), true)]) {
+    // Exactly the rows that pass are then rolled out, all at once. A check takes seconds, and one change can hide
+    // another from it, so each row needs a check of its own.
+    let checked_alone = table.into_iter().filter(|(_, is_safe)| !is_safe || is_full_scale());
+    for (rows, is_safe) in checked_alone.step_by(scaled(4, 1)).chain([(safe_rows.as_str(), true)]) {
         let mut found = findings(cluster.node(0), rows);
         found.retain(|finding| finding.contains(": invoices"));
         assert_eq!(found.is_empty(), is_safe, "{rows}: {found:?}");
