@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [ $# -eq 0 ]; then
-  .ci/run setup
+  .ci/run setup drills
   PATH="$PATH:${CARGO_TARGET_DIR:-$PWD/target}/tools/s3/bin"
 
   PROPTEST_CASES=256 scripts/test-all.sh
