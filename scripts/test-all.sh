@@ -5,7 +5,7 @@
 #   scripts/test-all.sh             all tests
 #   scripts/test-all.sh --no-run    any options of `cargo test`
 #
-# The gate sets OPTIMIZED_BUILD to .cargo/light.toml.
+# The gate sets OPTIMIZED_BUILD to .cargo/light.toml, and names light packages that it has tested in TESTED_ALREADY.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -17,6 +17,7 @@ for name in ring core store chat kv index benches entity-tests scale-tests deriv
   light+=(--exclude "ringwork-$name")
   heavy+=(--package "ringwork-$name")
 done
+for name in ${TESTED_ALREADY:-}; do light+=(--exclude "ringwork-$name"); done
 
 status=0
 cargo test "${light[@]}" "$@" || status=1
